@@ -12,7 +12,7 @@ no random number. A driver does these things and calls it. This is a driver in s
     data to agree on        raft.propose(data)
     a read to confirm       raft.read_index(token)
     a connection opens      raft.reconnected(peer), raft.peer_version(peer, version)
-    a connection ends       raft.unreachable(peer); raft.forget_leader(), if the leader is gone
+    messages get lost       raft.unreachable(peer), if the driver can tell
 
     after each of these, until both calls return nothing:
         ready = raft.ready()
@@ -76,8 +76,7 @@ each step. tests/scenarios/adapter.py does that with etcd's scenarios.
 
 | to cause                           | do                                                          |
 |------------------------------------|-------------------------------------------------------------|
-| a campaign, a heartbeat, a timeout | `campaign()`; `tick()` heartbeat_ticks or as many times as  |
-|                                    | `set_election_timeout(ticks)` said                          |
+| a campaign, a heartbeat, a timeout | `campaign()`, `tick()`; `random_ticks` gives the timeout    |
 | messages lost, doubled, reordered  | the driver does this between two cores                      |
 | a slow disk                        | call `persisted()` later                                    |
 | a crash                            | make a new `Raft` from the same storage                     |

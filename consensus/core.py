@@ -66,10 +66,10 @@ from consensus.types import (
 )
 
 _ANSWERS = m.AppendReply | m.AppendRefused | m.HeartbeatReply | m.ReadRequest
-"""The messages that a node accepts from a member without a vote: its answers to its leader.
+"""A node accepts only these messages from a member without a vote: its answers to its leader.
 
-Certified blocks tell such a member if the voters have changed meanwhile. A leader that has left the
-voters leads on until it has handed over.
+The exception is the node's own leader. If that one loses its vote, it leads on until it has handed
+over. Certified blocks tell a member without a vote if the voters have changed meanwhile.
 """
 
 _OF_A_LEADER = m.Append | m.Heartbeat | m.SnapshotOffer | m.TimeoutNow
@@ -213,12 +213,12 @@ class Raft:
 
     @property
     def election_elapsed_ticks(self) -> int:
-        """The ticks of the present wait that have passed; meaningless while this node leads."""
+        """The ticks of the present wait that have passed. A leader does not wait."""
         return self._timer.elapsed
 
     @property
     def peers(self) -> tuple[NodeId, ...]:
-        """The nodes whose `progress` a leader knows, sorted; empty if this node does not lead."""
+        """The nodes whose `progress` this node knows, sorted. Only a leader knows any."""
         return () if self._leading is None else tuple(self._leading.peers)
 
     def progress(self, peer: NodeId) -> PeerProgress | None:
@@ -346,28 +346,6 @@ class Raft:
         if self._leading is not None:
             self._leading.unreachable(peer)
 
-    def forget_leader(self) -> None:
-        """Forget the leader, because it is known to be gone, say because its connection ended.
-
-        A follower without a leader answers candidates (thesis §4.2.3). Its term, its vote and its
-        wait for a leader go on. It follows the first leader that it hears from.
-        """
-        if self._role is Role.FOLLOWER and self._leader is not None:
-            self._leader = None
-            self._reads.refuse_all(term=self._term)
-
-    def set_election_timeout(self, ticks: int) -> None:
-        """Let the present wait for a leader end `ticks` after it began.
-
-        The next timeout is random again.
-
-        Scripts and tests use this to choose which node campaigns first. Raises ValueError if ticks
-        < 1.
-        """
-        if ticks < 1:
-            raise ValueError("an election timeout has at least one tick")
-        self._timer.limit = ticks
-
     def peer_version(self, peer: NodeId, version: int) -> None:
         """Note which version of the messages a peer speaks (`consensus.messages`)."""
         self._outbox.learn_version(peer, version)
@@ -489,7 +467,10 @@ class Raft:
     # Terms and roles.
 
     def _settle_term(self, sender: NodeId, message: m.AnyMessage) -> bool:
-        """Compare terms (Raft §5.1). Returns True if the message must still be processed."""
+        """Compare terms (Raft §5.1). Returns True if the message must still be processed.
+
+        A member without a vote can neither raise the term nor claim to lead.
+        """
         if message.term < self._term:
             if isinstance(message, _WAITS):
                 self._send(sender, m.NewTerm(self._term, self._consents))
@@ -573,9 +554,9 @@ class Raft:
     def _may_campaign(self) -> bool:
         """Return True if this node may lead and has executed every entry known to be committed.
 
-        While a change is joint, a new voter waits for LATE_WAITS election timeouts, so that a voter
-        before it leads. All follow that one, even those that have not heard of the change. But if
-        one of them has heard that the change is complete, perhaps only a new voter can be elected.
+        During joint consensus, a new voter delays its campaign by LATE_WAITS election timeouts.
+        This lets an old voter win, because every node knows the old voters. The delay has to end:
+        once an old voter has heard that the change is complete, perhaps only a new one can win.
         """
         configuration = self._configuration
         voters = configuration.voting if self._timer.waits >= LATE_WAITS else configuration.voters
@@ -638,8 +619,9 @@ class Raft:
         self._send(sender, m.PreVoteReply(self._term, granted, consent))
 
     def _answer_vote(self, sender: NodeId, request: m.VoteRequest) -> None:
-        """Grant or refuse a vote. A node that does not know yet that it votes answers too (R32).
+        """Grant or refuse a vote.
 
+        A node answers even if it has not yet learned that it is a voter (R32 in docs/PITFALLS.md).
         A term that had a leader gets no further vote: the disk may have lost the first one.
         """
         free = self._vote == sender or (self._vote is None and self._led_term < self._term)

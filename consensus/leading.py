@@ -533,7 +533,7 @@ class Leading:
 
     @property
     def _may_be_followed(self) -> bool:
-        """True if another term may begin now; always true without PreVote."""
+        """True if another term may begin now. Without PreVote it always may."""
         return not self._settings.pre_vote or bool(self.next_consents)
 
     @property

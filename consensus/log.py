@@ -35,7 +35,7 @@ class LogStorage(Protocol):
     """The durable log, as the newest finished write left it."""
 
     def hard_state(self) -> HardState:
-        """Return the durable term, vote and commit index; all zero in a new store."""
+        """Return the durable term, vote and commit index. A new store has zeros."""
 
     def compacted(self) -> EntryPoint:
         """Return the place just before the first stored entry.

@@ -96,7 +96,7 @@ class OutgoingMessage(msgspec.Struct, frozen=True):
 
 
 class ReadState(msgspec.Struct, frozen=True):
-    """The answer to a read. It may run once `index` is applied; None: no leader confirmed it."""
+    """A read may run once `index` is applied. `index` is None if no leader confirmed the read."""
 
     token: int
     index: RaftIndex | None

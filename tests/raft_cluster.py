@@ -39,6 +39,17 @@ TURNS_MAX = 500
 START = EntryPoint(0, 0, NO_HASH)
 
 
+def forget_leader(raft: Raft) -> None:
+    """Let a follower forget its leader at once, so that it answers candidates (thesis §4.2.3)."""
+    if raft.role is Role.FOLLOWER:
+        raft._leader = None
+
+
+def set_election_timeout(raft: Raft, ticks: int) -> None:
+    """Let the present wait for a leader end `ticks` after it began."""
+    raft._timer.limit = ticks
+
+
 def digest(*parts: bytes | int) -> bytes:
     return sha256(b"\x00".join(str(part).encode() for part in parts)).digest()
 

@@ -1,4 +1,4 @@
-"""Another implementation's scenario language, replayed by the public names of `consensus` alone.
+"""Another implementation's scenario language, replayed on `consensus`.
 
 The commands are those of the data-driven tests of etcd's Raft, as far as they make sense here; a
 file is a list of them, each with what came of it:
@@ -15,14 +15,14 @@ file is a list of them, each with what came of it:
 | propose 1 data                            | `propose`                                         |
 | propose-conf-change 1 v4 r1 l2 [explicit] | `propose(changes_configuration=True)`, `adopt`    |
 | tick-heartbeat 1, tick-election 1         | `tick`                                            |
-| set-randomized-election-timeout 1 5       | `set_election_timeout`                            |
+| set-randomized-election-timeout 1 5       | `raft_cluster.set_election_timeout`               |
 | process-ready 1                           | `take_unwritten`, `persisted`, `ready`,           |
 |                                           | `applied_to`, `adopt`, `install`                  |
 | process-append-thread 1                   | `persisted`, with async-storage-writes            |
 | deliver-msgs 2 3 drop=(3) type=Append     | `step`                                            |
 | stabilize [1 2]                           | the two above, until nothing is left              |
 | transfer-leadership 1 2                   | `transfer`                                        |
-| forget-leader 2, report-unreachable 1 2   | `forget_leader`, `unreachable`                    |
+| forget-leader 2, report-unreachable 1 2   | `raft_cluster.forget_leader`, `unreachable`       |
 | compact 1 5                               | `compact`                                         |
 | read-index 1 7                            | `read_index`                                      |
 | restart 1                                 | `Raft(…)` anew, from what was written             |
@@ -34,6 +34,7 @@ import re
 from collections.abc import Iterator
 
 import msgspec
+from raft_cluster import forget_leader, set_election_timeout
 
 from consensus import (
     Configuration,
@@ -239,7 +240,7 @@ class Play:
             raft.tick()
 
     def set_randomized_election_timeout(self, name: str, ticks: str) -> None:
-        self.raft(name).set_election_timeout(int(ticks))
+        set_election_timeout(self.raft(name), int(ticks))
 
     def process_ready(self, *names: str) -> list[str]:
         said = []
@@ -289,7 +290,7 @@ class Play:
         return _refusal(self.raft(name).transfer(node_id(target)))
 
     def forget_leader(self, name: str) -> None:
-        self.raft(name).forget_leader()
+        forget_leader(self.raft(name))
 
     def report_unreachable(self, name: str, peer: str) -> None:
         self.raft(name).unreachable(node_id(peer))

@@ -35,7 +35,7 @@ def test_every_command_of_the_table_is_in_some_scenario() -> None:
     assert named - {"run", "raft"} <= said
 
 
-def test_the_adapter_uses_public_names_of_the_core_alone() -> None:
+def test_the_adapter_itself_uses_only_public_names_of_the_core() -> None:
     tree = ast.parse(inspect.getsource(adapter))
     imported = {
         (node.module, alias.name)

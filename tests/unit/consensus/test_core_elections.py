@@ -2,7 +2,22 @@
 
 import msgspec
 import pytest
-from raft_cluster import FIVE, THREE, A, B, C, Cluster, D, E, Node, agreed, consents, made, of
+from raft_cluster import (
+    FIVE,
+    THREE,
+    A,
+    B,
+    C,
+    Cluster,
+    D,
+    E,
+    Node,
+    agreed,
+    consents,
+    forget_leader,
+    made,
+    of,
+)
 
 from consensus import Configuration, HardState, Role, Settings
 from consensus import messages as m
@@ -173,7 +188,7 @@ def test_who_has_no_vote_neither_stands_nor_leads_nor_moves_a_term() -> None:
             node.hear(A, m.Heartbeat(1, 1, 0))
             assert node.hear(D, word) == [], "D shows everyone's consents beforehand"
             assert (node.raft.term, node.raft.leader, node.raft.last_index) == (1, A, 1), word
-            node.raft.forget_leader()
+            forget_leader(node.raft)
             assert node.hear(D, word) == []
             assert (node.raft.term, node.raft.leader, node.raft.last_index) == (1, None, 1), word
 

@@ -14,6 +14,7 @@ from raft_cluster import (
     agreed,
     appended,
     consents,
+    forget_leader,
     made,
     of,
 )
@@ -645,7 +646,7 @@ def test_r54_a_new_voter_that_has_to_lead_hands_over_to_a_voter_that_all_know() 
     cluster.tick(60)
     cluster.down.clear()
     cluster[A].raft.abdicate()
-    cluster[B].raft.forget_leader()
+    forget_leader(cluster[B].raft)
     cluster[D].raft.campaign()
     cluster.settle()
     assert cluster[D].raft.role is Role.LEADER

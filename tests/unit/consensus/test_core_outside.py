@@ -1,10 +1,9 @@
 """What a driver from outside needs: to force what time and the network do, and to see all of it."""
 
-import pytest
-from raft_cluster import A, B, C, Cluster, Node, agreed, appended, made, of
+from raft_cluster import A, B, C, Cluster, Node, appended, made, of
 
 import consensus
-from consensus import Flow, Role, Settings
+from consensus import Flow
 from consensus import messages as m
 
 
@@ -36,52 +35,6 @@ def test_nobody_is_unreachable_for_a_follower_or_for_a_leader_of_others() -> Non
     leader.lead()
     leader.raft.unreachable(b"a stranger")
     assert leader.settle() == [] and leader.raft.progress(b"a stranger") is None
-
-
-def test_who_forgets_a_dead_leader_votes_for_the_next_without_waiting() -> None:
-    voter = Node(C, log=made(1), term=1, vote=A, commit=1)
-    voter.hear(A, m.Heartbeat(1, 1, 0))
-    asked = m.PreVoteRequest(1, 1, 1, 0)
-    assert voter.hear(B, asked) == [] and voter.raft.term == 1
-    voter.raft.read_index(7)
-    voter.raft.forget_leader()
-    assert voter.raft.leader is None and voter.raft.vote == A and voter.raft.term == 1
-    assert of(m.PreVoteReply, voter.hear(B, asked), B) == [agreed(C, 1)]
-    assert [(read.token, read.index) for read in voter.reads] == [(7, None)]
-
-
-def test_who_forgets_its_leader_follows_it_again_when_it_is_heard() -> None:
-    follower = Node(B, term=1)
-    follower.hear(A, m.Heartbeat(1, 0, 0))
-    follower.ticks(4)
-    follower.raft.forget_leader()
-    assert follower.raft.election_elapsed_ticks == 4
-    follower.hear(A, m.Heartbeat(1, 0, 0))
-    assert follower.raft.leader == A and follower.raft.election_elapsed_ticks == 0
-
-
-def test_a_leader_and_who_knows_of_none_have_nobody_to_forget() -> None:
-    leader = Node(A)
-    leader.raft.forget_leader()
-    assert leader.raft.leader is None
-    leader.lead()
-    leader.raft.forget_leader()
-    assert leader.raft.leader == A and leader.raft.role is Role.LEADER
-
-
-def test_an_election_timeout_can_be_set_for_one_wait() -> None:
-    node = Node(A, settings=Settings(election_ticks=consensus.Tick(10)), draw=5)
-    assert node.raft.election_timeout_ticks == 15
-    node.raft.set_election_timeout(3)
-    node.ticks(2)
-    assert node.raft.role is Role.FOLLOWER and node.raft.election_elapsed_ticks == 2
-    node.ticks(1)
-    assert node.raft.role is Role.PRE_CANDIDATE
-    assert node.raft.election_timeout_ticks == 15
-    node.raft.set_election_timeout(1)
-    with pytest.raises(ValueError, match="^an election timeout has at least one tick$"):
-        node.raft.set_election_timeout(0)
-    assert node.raft.election_timeout_ticks == 1
 
 
 def test_the_progress_of_every_peer_can_be_read_of_a_leader_alone() -> None:
