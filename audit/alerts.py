@@ -142,7 +142,7 @@ class Alert(NamedTuple):
 
     @property
     def explains(self) -> str:
-        """The department that can explain it: the consumer; the provider if there is no grant."""
+        """The department that can explain it: the consumer, or without a grant the provider."""
         return self.line.consumer or self.line.provider
 
 

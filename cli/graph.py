@@ -12,7 +12,6 @@ import networkx as nx
 from audit import graph as graphs
 from audit.drawing import draw as draw_picture
 from audit.ids import SHORT_MIN
-from audit.matrix import GRANTS_MAX, draw_matrix
 from audit.questions import AnswerTable
 from audit.reach import Holding, Onward, Sharing, Sight, Stopped
 from audit.tables import Tables
@@ -43,19 +42,8 @@ def graph() -> None:
     type=click.Path(path_type=Path, dir_okay=False),
     help="File to write: .svg, .graphml or .json; nothing is overwritten.",
 )
-@click.option(
-    "--every-grant",
-    is_flag=True,
-    help="An arrow for each grant, up to 2,000, also if there are more than 60.",
-)
 @target_options
-def draw(
-    target: str,
-    genesis_path: Path,
-    output: Path,
-    every_grant: bool,
-    token: str | None,
-) -> None:
+def draw(target: str, genesis_path: Path, output: Path, token: str | None) -> None:
     """Draw the sharing graph of the ledger in TARGET, or write it for other tools.
 
     TARGET is a data directory or copy, an export, or a running node's URL; verify it first.
@@ -68,9 +56,7 @@ def draw(
     sharing = Sharing(tables)
     match output.suffix:
         case ".svg":
-            arrows = every_grant or len(sharing.grants) <= GRANTS_MAX
-            picture = draw_picture if arrows else draw_matrix
-            data = picture(sharing, title="Who shares what with whom", note=_of(tables))
+            data = draw_picture(sharing, title="Who shares what with whom", note=_of(tables))
         case ".graphml":
             data = graphs.as_graphml(sharing)
         case ".json":

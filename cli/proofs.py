@@ -1,8 +1,9 @@
 """`concordat audit prove` and `concordat audit check`: stand-alone proof files."""
 
 import base64
+import inspect
 import re
-from collections.abc import Callable
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -35,19 +36,19 @@ GenesisOption = click.option(
     help="The genesis file: the only thing that is trusted.",
 )
 
-SHAPES = {
-    "record": ("RECORD_ID",),
-    "receipt": ("EXCHANGE_ID",),
-    "grant": ("GRANT_ID",),
-    "absence": ("CONSUMER", "PUBLISHER/DATASET"),
-    "receipts": ("GRANT_ID",),
-    "grants": ("PUBLISHER/DATASET",),
-    "datasets": ("DEPARTMENT",),
-    "timeline": ("GRANT_ID",),
-    "emergencies": (),
-    "voters": (),
+KINDS = {
+    "record": (("RECORD_ID",), "the record is in the ledger"),
+    "receipt": (("EXCHANGE_ID",), "the exchange has this receipt"),
+    "grant": (("GRANT_ID",), "the grant's terms and status"),
+    "absence": (("CONSUMER", "PUBLISHER/DATASET"), "no grant lets CONSUMER read it"),
+    "receipts": (("GRANT_ID",), "all receipts under the grant"),
+    "grants": (("PUBLISHER/DATASET",), "all grants on the dataset"),
+    "datasets": (("DEPARTMENT",), "all datasets of the department"),
+    "timeline": (("GRANT_ID",), "all records about the grant"),
+    "emergencies": ((), "all grants that began as an emergency"),
+    "voters": ((), "the voters since genesis; many proofs share this file"),
 }
-"""The kinds of file that `audit prove` makes, with the names of their arguments."""
+"""The arguments and the meaning of each file that `audit prove` makes, by its `Prover` method."""
 
 VotersOption = click.option(
     "--voters",
@@ -58,7 +59,7 @@ VotersOption = click.option(
 
 
 @click.command()
-@click.argument("kind", type=click.Choice(tuple(SHAPES)))
+@click.argument("kind", type=click.Choice(tuple(KINDS)))
 @click.argument("arguments", nargs=-1)
 @click.argument("target")
 @GenesisOption
@@ -94,16 +95,7 @@ def prove(
 
     \b
     KIND and ARGUMENTS:
-      record RECORD_ID                     the record is in the ledger
-      receipt EXCHANGE_ID                  the exchange has this receipt
-      grant GRANT_ID                       the grant's terms and status
-      absence CONSUMER PUBLISHER/DATASET   no grant lets CONSUMER read it
-      receipts GRANT_ID                    all receipts under the grant
-      grants PUBLISHER/DATASET             all grants on the dataset
-      datasets DEPARTMENT                  all datasets of the department
-      timeline GRANT_ID                    all records about the grant
-      emergencies                          all grants that began as an emergency
-      voters                               the voters since genesis; many proofs share this file
+    {kinds}
 
     \b
     concordat audit prove record 5b88423e… /var/lib/concordat/data \\
@@ -116,9 +108,9 @@ def prove(
         --token @auditor.token --genesis genesis.json --format cose \\
         -o receipt.cose
     """
-    shape = SHAPES[kind]
+    shape, _ = KINDS[kind]
     if len(arguments) != len(shape):
-        raise click.UsageError(f"{kind} takes {' '.join(shape)}, then TARGET")
+        raise click.UsageError(f"{kind} takes {' '.join(shape) or 'nothing'}, then TARGET")
     if form != "json" and kind != "record":
         raise click.UsageError(f"{form} is for a record; take json for other statements")
     if form == "cose" and not is_live(target):
@@ -135,7 +127,8 @@ def prove(
         with open_ledger(target, token, genesis=genesis) as source:
             ready = source if source.whole else ReplayedSource(genesis, source)
             prover = Prover(genesis, ready)
-            data = _made(prover, ready, kind if form == "json" else form, arguments)
+            make = getattr(prover, kind if form == "json" else "tlog_proof")
+            data = make(*_values(ready, shape, arguments))
     except Unprovable as error:
         raise Failure(str(error), error.remedy) from None
     write_new(output, data)
@@ -143,27 +136,22 @@ def prove(
     console.print(f"{output}: {len(data)} bytes, as of height {height}", markup=False)
 
 
-def _made(prover: Prover, source: Readable, kind: str, arguments: tuple[str, ...]) -> bytes:
-    if kind == "voters":
-        return prover.voters()
-    if kind == "emergencies":
-        return prover.emergencies()
-    if kind == "absence":
-        return prover.absence(short_name(arguments[0]), *names_of(arguments[1]))
-    if kind == "grants":
-        return prover.grants(*names_of(arguments[0]))
-    if kind == "datasets":
-        return prover.datasets(short_name(arguments[0]))
-    makers: dict[str, Callable[[bytes], bytes]] = {
-        "record": prover.record,
-        "tlog-proof": prover.tlog_proof,
-        "receipt": prover.receipt,
-        "grant": prover.grant,
-        "receipts": prover.receipts,
-        "timeline": prover.timeline,
-    }
-    of_grant = kind in ("grant", "receipts", "timeline")
-    return makers[kind](_id(source, arguments[0], what="grant" if of_grant else "record"))
+prove.help = inspect.cleandoc(prove.help or "").format(
+    kinds="\n".join(
+        f"  {' '.join((kind, *shape)):37}{meaning}" for kind, (shape, meaning) in KINDS.items()
+    )
+)
+
+
+def _values(source: Readable, shape: Sequence[str], texts: Sequence[str]) -> Iterator[str | bytes]:
+    """Parse the arguments of a kind of proof, by their names in `KINDS`. Raises Failure."""
+    for name, text in zip(shape, texts, strict=True):
+        if name.endswith("_ID"):
+            yield _id(source, text, what="grant" if name == "GRANT_ID" else "record")
+        elif name == "PUBLISHER/DATASET":
+            yield from names_of(text)
+        else:
+            yield short_name(text)
 
 
 def _id(source: Readable, text: str, *, what: str) -> bytes:

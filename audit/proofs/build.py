@@ -8,6 +8,8 @@ error and never a wrong proof.
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import wraps
+from typing import Concatenate, ParamSpec
 
 from audit.forks import Readable
 from audit.proofs.check import check_proof, check_tlog_proof, receipt_lines
@@ -74,7 +76,7 @@ from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
 from ledger.state_tree import StateTree, newest_tree
-from ledger.store_keys import find_record, place_of
+from ledger.store_keys import find_header, find_record, place_of
 from ledger.tlog_proofs import TlogProof
 from ledger.tree import (
     EMPTY_LIST,
@@ -109,11 +111,26 @@ class _State:
     tree: StateTree
 
 
+_Arguments = ParamSpec("_Arguments")
+
+
+def _proof(
+    state: Callable[Concatenate["Prover", _Arguments], Statement],
+) -> Callable[Concatenate["Prover", _Arguments], bytes]:
+    """Turn a method that makes a statement into one that returns its checked proof file."""
+
+    @wraps(state)
+    def prove(prover: "Prover", /, *given: _Arguments.args, **named: _Arguments.kwargs) -> bytes:
+        return prover._proved(lambda: state(prover, *given, **named))
+
+    return prove
+
+
 class Prover:
     """Maker of proofs about one ledger.
 
-    Methods return the bytes of a checked proof file. They raise Unprovable with what to do, or
-    Unreadable if the source fails. Ids are 32 bytes.
+    Public methods return the bytes of a checked proof file. They raise Unprovable with what to do,
+    or Unreadable if the source fails. Ids are 32 bytes.
     """
 
     def __init__(
@@ -153,56 +170,6 @@ class Prover:
     def certificate(self) -> Certificate:
         """The certificate on which every proof rests."""
         return self._certificate
-
-    def record(self, record_id: bytes) -> bytes:
-        """Prove that a record is in the ledger."""
-        return self._proved(lambda: RecordStatement(self._record_part(record_id)))
-
-    def receipt(self, exchange_id: bytes, record_id: bytes | None = None) -> bytes:
-        """Prove that an exchange has a receipt. If there are several, the first one is taken.
-
-        record_id: the record that holds it. Without it, all attachments of the ledger are searched.
-        """
-        return self._proved(lambda: self._receipt(exchange_id, record_id))
-
-    def grant(self, grant_id: bytes) -> bytes:
-        """Prove a grant's terms and status."""
-        return self._proved(lambda: GrantStatement(grant_id.hex(), self._grant_part(grant_id)))
-
-    def absence(self, consumer: str, publisher: str, dataset: str) -> bytes:
-        """Prove that no grant lets the consumer read the dataset at the certified block's time."""
-        return self._proved(lambda: self._absence(consumer, publisher, dataset))
-
-    def receipts(self, grant_id: bytes) -> bytes:
-        """Prove the complete list of a grant's receipts."""
-        return self._proved(lambda: self._receipts(grant_id))
-
-    def grants(self, publisher: str, dataset: str) -> bytes:
-        """Prove the complete list of a dataset's grants."""
-        return self._proved(lambda: self._grants(publisher, dataset))
-
-    def datasets(self, department: str) -> bytes:
-        """Prove the complete list of a department's datasets."""
-        return self._proved(lambda: self._datasets(department))
-
-    def timeline(self, grant_id: bytes) -> bytes:
-        """Prove the complete list of records about a grant."""
-        return self._proved(lambda: self._timeline(grant_id))
-
-    def emergencies(self) -> bytes:
-        """Prove the complete list of grants that began as an emergency."""
-        return self._proved(self._emergencies)
-
-    def indexes(self, until_ms: Mapping[str, int]) -> bytes:
-        """Prove the complete list of departments with an index of uses, and one index of each.
-
-        until_ms: of the index by department. Of all others it is the newest one.
-        """
-        return self._proved(lambda: self._indexes(until_ms))
-
-    def left_out(self, provider: str, until_ms: int, found: LeftOut, opened: OpenedTags) -> bytes:
-        """Prove that a provider's index of uses lacks a use. opened: the tags of its receipt."""
-        return self._proved(lambda: self._left_out(provider, until_ms, found, opened))
 
     def tlog_proof(self, record_id: bytes) -> bytes:
         """Prove that a record is in the ledger, by a C2SP tlog-proof with the record's leaf."""
@@ -325,9 +292,14 @@ class Prover:
 
     # Voters.
 
+    def _header_index(self, height: int) -> LeafIndex:
+        index = find_header(self._source.get, height)
+        if index is None:
+            raise Unprovable(f"the store lacks block {height}", _DAMAGED)
+        return index
+
     def _header(self, height: int) -> BlockHeader:
-        place = self._stored(store_keys.block_key(Height(height)), f"block {height}")
-        return parse_block_header(self._leaf(store_keys.read_number(place)))
+        return parse_block_header(self._leaf(self._header_index(height)))
 
     def _voters_before(self, height: int) -> VoterSets:
         if height == self._genesis.genesis.height + 1:
@@ -415,7 +387,22 @@ class Prover:
 
     # Statements.
 
-    def _receipt(self, exchange_id: bytes, record_id: bytes | None) -> ReceiptStatement:
+    @_proof
+    def record(self, record_id: bytes) -> RecordStatement:
+        """Prove that a record is in the ledger."""
+        return RecordStatement(self._record_part(record_id))
+
+    @_proof
+    def grant(self, grant_id: bytes) -> GrantStatement:
+        """Prove a grant's terms and status."""
+        return GrantStatement(grant_id.hex(), self._grant_part(grant_id))
+
+    @_proof
+    def receipt(self, exchange_id: bytes, record_id: bytes | None = None) -> ReceiptStatement:
+        """Prove that an exchange has a receipt. If there are several, the first one is taken.
+
+        record_id: the record that holds it. Without it, all attachments of the ledger are searched.
+        """
         if record_id is None:
             stop = store_keys.attached_key(LeafIndex(self._size))
             pairs = self._source.scan(store_keys.ATTACHED, stop)
@@ -488,7 +475,9 @@ class Prover:
             )
         return self._state_part(dataset_key(publisher, dataset))
 
-    def _absence(self, consumer: str, publisher: str, dataset: str) -> AbsenceStatement:
+    @_proof
+    def absence(self, consumer: str, publisher: str, dataset: str) -> AbsenceStatement:
+        """Prove that no grant lets the consumer read the dataset at the certified block's time."""
         state = self._state()
         member = self._member_part(consumer)
         offered = self._offered_part(publisher, dataset)
@@ -520,7 +509,9 @@ class Prover:
             grants=tuple(HeldGrant(grant_id.hex(), self._grant_part(grant_id)) for grant_id in ids),
         )
 
-    def _grants(self, publisher: str, dataset: str) -> GrantsStatement:
+    @_proof
+    def grants(self, publisher: str, dataset: str) -> GrantsStatement:
+        """Prove the complete list of a dataset's grants."""
         key = grants_list(publisher, dataset)
         return GrantsStatement(
             publisher=publisher,
@@ -533,7 +524,9 @@ class Prover:
             ),
         )
 
-    def _datasets(self, department: str) -> DatasetsStatement:
+    @_proof
+    def datasets(self, department: str) -> DatasetsStatement:
+        """Prove the complete list of a department's datasets."""
         member = self._member_part(department)
         key = datasets_list(department)
         names = [item.decode("ascii") for item in self._list(key)]
@@ -547,7 +540,9 @@ class Prover:
             ),
         )
 
-    def _receipts(self, grant_id: bytes) -> ReceiptsStatement:
+    @_proof
+    def receipts(self, grant_id: bytes) -> ReceiptsStatement:
+        """Prove the complete list of a grant's receipts."""
         items = self._items(receipts_list(grant_id), self._grant(grant_id).receipts)
         return ReceiptsStatement(
             grant_id=grant_id.hex(),
@@ -555,7 +550,9 @@ class Prover:
             records=tuple(self._record_part(item[:32]) for item in items),
         )
 
-    def _timeline(self, grant_id: bytes) -> TimelineStatement:
+    @_proof
+    def timeline(self, grant_id: bytes) -> TimelineStatement:
+        """Prove the complete list of records about a grant."""
         value = self._grant(grant_id)
         acted = frozenset(self._items(acts_list(grant_id), value.acts))
         return TimelineStatement(
@@ -582,7 +579,9 @@ class Prover:
                 continue
             yield RecordPart(data, index, self._path(index))
 
-    def _emergencies(self) -> EmergenciesStatement:
+    @_proof
+    def emergencies(self) -> EmergenciesStatement:
+        """Prove the complete list of grants that began as an emergency."""
         return EmergenciesStatement(
             head=self._state_part(emergencies_list()),
             grants=tuple(
@@ -591,7 +590,12 @@ class Prover:
             ),
         )
 
-    def _indexes(self, until_ms: Mapping[str, int]) -> IndexesStatement:
+    @_proof
+    def indexes(self, until_ms: Mapping[str, int]) -> IndexesStatement:
+        """Prove the complete list of departments with an index of uses, and one index of each.
+
+        until_ms: of the index by department. Of all others it is the newest one.
+        """
         found = []
         for provider in (item.decode("ascii") for item in self._list(INDEXES_LIST)):
             newest = newest_index(self._state(), provider)
@@ -602,9 +606,11 @@ class Prover:
             found.append(ListedIndex(provider, at_ms, state, part))
         return IndexesStatement(self._state_part(INDEXES_LIST), tuple(found))
 
-    def _left_out(
+    @_proof
+    def left_out(
         self, provider: str, until_ms: int, missing: LeftOut, opened: OpenedTags
     ) -> LeftOutStatement:
+        """Prove that a provider's index of uses lacks a use. opened: the tags of its receipt."""
         part = self._record_part(missing.use[:32])
         record, index = parse_leaf(part.leaf), part.leaf_index
         attached = self._stored(store_keys.attached_key(LeafIndex(index)), f"items of leaf {index}")
@@ -617,9 +623,7 @@ class Prover:
             raise Malformed("items", "there is no receipt at this place")
         place = find_record(self._source.get, record.record_id)
         assert place is not None, "its part is proved"
-        header = store_keys.read_number(
-            self._stored(store_keys.block_key(place.height), f"block {place.height}")
-        )
+        header = self._header_index(place.height)
         tag = missing.tagged.key[HASH_BYTES:]
         if tag not in opened.tags:
             raise Malformed("tags", "the receipt is not about this one")

@@ -14,6 +14,7 @@ the whole ledger.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import singledispatch
 from itertools import pairwise
 from typing import Any, NoReturn
 
@@ -129,31 +130,8 @@ def _check(proof: Proof, trust: Trust) -> Proved:
         )
     found = trust.certified(proof.certificate, proof.block)
     certificate = found.certificate
-    ledger_ids = trust.ledger_ids
-    certified = _Certified(certificate.checkpoint, found.header, ledger_ids)
-    match proof.statement:
-        case RecordStatement() as statement:
-            words, facts = _record_in(certified.checkpoint, statement.record, ledger_ids)
-        case ReceiptStatement() as statement:
-            words, facts = _receipt(certified, statement)
-        case GrantStatement() as statement:
-            words, facts = _grant(certified, statement)
-        case AbsenceStatement() as statement:
-            words, facts = _absence(certified, statement)
-        case ReceiptsStatement() as statement:
-            words, facts = _receipts(certified, statement)
-        case GrantsStatement() as statement:
-            words, facts = _grants(certified, statement)
-        case DatasetsStatement() as statement:
-            words, facts = _datasets(certified, statement)
-        case TimelineStatement() as statement:
-            words, facts = _timeline(certified, statement)
-        case EmergenciesStatement() as statement:
-            words, facts = _emergencies(certified, statement)
-        case IndexesStatement() as statement:
-            words, facts = _indexes(certified, statement)
-        case LeftOutStatement() as statement:
-            words, facts = _left_out(certified, statement)
+    certified = _Certified(certificate.checkpoint, found.header, trust.ledger_ids)
+    words, facts = _statement(proof.statement, certified)
     return Proved(
         ledger_id=genesis.ledger_id,
         fingerprint=genesis.fingerprint,
@@ -208,7 +186,7 @@ class _Certified:
         self, checkpoint: Checkpoint, header: BlockHeader, ledger_ids: Sequence[bytes]
     ) -> None:
         self.checkpoint = checkpoint
-        self._ledger_ids = ledger_ids
+        self.ledger_ids = ledger_ids
         self.header = header
         self._values: dict[bytes, bytes | None] = {}
 
@@ -218,7 +196,7 @@ class _Certified:
 
     def record(self, part: RecordPart) -> Record:
         """Check that a record is in the tree and signed by its author."""
-        return _proved_record(self.checkpoint, part, self._ledger_ids)
+        return _proved_record(self.checkpoint, part, self.ledger_ids)
 
     def state(self, key: bytes, part: StatePart) -> bytes | None:
         """Check a value of the certified state. Returns None if `key` has none."""
@@ -240,6 +218,18 @@ class _Certified:
 
 
 Shown = tuple[tuple[str, ...], dict[str, Any]]
+"""A proved statement in sentences, and as JSON values."""
+
+
+@singledispatch
+def _statement(statement: object, certified: _Certified) -> Shown:
+    """Check a statement with the function below that takes its class. Raises LedgerError."""
+    raise ProofRefused("statement", "this version cannot check its kind")
+
+
+@_statement.register
+def _record(statement: RecordStatement, certified: _Certified) -> Shown:
+    return _record_in(certified.checkpoint, statement.record, certified.ledger_ids)
 
 
 def _proved_record(checkpoint: Checkpoint, part: RecordPart, ledger_ids: Sequence[bytes]) -> Record:
@@ -285,7 +275,8 @@ def _record_in(checkpoint: Checkpoint, part: RecordPart, ledger_ids: Sequence[by
     ), facts
 
 
-def _receipt(certified: _Certified, statement: ReceiptStatement) -> Shown:
+@_statement.register
+def _receipt(statement: ReceiptStatement, certified: _Certified) -> Shown:
     record = certified.record(statement.record)
     lines = receipt_lines(record)
     if statement.line >= len(lines):
@@ -331,7 +322,8 @@ def receipt_lines(record: Record) -> tuple[ReceiptLine, ...]:
     return RECEIPTS_BODY.decode(bytes(record.header.body)).lines
 
 
-def _grant(certified: _Certified, statement: GrantStatement) -> Shown:
+@_statement.register
+def _grant(statement: GrantStatement, certified: _Certified) -> Shown:
     value = certified.grant(bytes.fromhex(statement.grant_id), statement.state)
     words, facts = _described(value)
     return (f"Grant {statement.grant_id} is {value.status}.", *words), facts
@@ -369,7 +361,8 @@ def _term(term: str, words: str) -> str:
     return f"{term} ({words})" if words else term
 
 
-def _absence(certified: _Certified, statement: AbsenceStatement) -> Shown:
+@_statement.register
+def _absence(statement: AbsenceStatement, certified: _Certified) -> Shown:
     consumer, publisher, name = statement.consumer, statement.publisher, statement.dataset
     if certified.state(department_key(consumer), statement.consumer_state) is None:
         raise ProofRefused("absence", f"{consumer} is no department of this ledger")
@@ -409,7 +402,8 @@ def _obstacle(certified: _Certified, value: Grant) -> str:
     return refusal.code
 
 
-def _receipts(certified: _Certified, statement: ReceiptsStatement) -> Shown:
+@_statement.register
+def _receipts(statement: ReceiptsStatement, certified: _Certified) -> Shown:
     grant_id = bytes.fromhex(statement.grant_id)
     value = certified.grant(grant_id, statement.state)
     head = value.receipts
@@ -461,7 +455,8 @@ def _receipts(certified: _Certified, statement: ReceiptsStatement) -> Shown:
     ), facts
 
 
-def _grants(certified: _Certified, statement: GrantsStatement) -> Shown:
+@_statement.register
+def _grants(statement: GrantsStatement, certified: _Certified) -> Shown:
     publisher, name = statement.publisher, statement.dataset
     if certified.state(dataset_key(publisher, name), statement.offered) is None:
         raise ProofRefused("grants", f"there is no dataset {publisher}/{name}")
@@ -485,7 +480,8 @@ def _grants(certified: _Certified, statement: GrantsStatement) -> Shown:
     ), facts
 
 
-def _datasets(certified: _Certified, statement: DatasetsStatement) -> Shown:
+@_statement.register
+def _datasets(statement: DatasetsStatement, certified: _Certified) -> Shown:
     department = statement.department
     if certified.state(department_key(department), statement.member) is None:
         raise ProofRefused("datasets", f"{department} is no department of this ledger")
@@ -525,7 +521,8 @@ def _datasets(certified: _Certified, statement: DatasetsStatement) -> Shown:
     ), facts
 
 
-def _timeline(certified: _Certified, statement: TimelineStatement) -> Shown:
+@_statement.register
+def _timeline(statement: TimelineStatement, certified: _Certified) -> Shown:
     grant_id = bytes.fromhex(statement.grant_id)
     value = certified.grant(grant_id, statement.state)
     records = [(part, certified.record(part)) for part in statement.records]
@@ -544,7 +541,8 @@ def _timeline(certified: _Certified, statement: TimelineStatement) -> Shown:
     ), facts
 
 
-def _emergencies(certified: _Certified, statement: EmergenciesStatement) -> Shown:
+@_statement.register
+def _emergencies(statement: EmergenciesStatement, certified: _Certified) -> Shown:
     head = certified.head(emergencies_list(), statement.head)
     if not rebuilds(head, [bytes.fromhex(entry.grant_id) for entry in statement.grants]):
         raise ProofRefused("emergencies", "they are not the whole list of emergencies")
@@ -562,7 +560,8 @@ def _emergencies(certified: _Certified, statement: EmergenciesStatement) -> Show
     ), {"grants": [_described(value)[1] for value in found]}
 
 
-def _indexes(certified: _Certified, statement: IndexesStatement) -> Shown:
+@_statement.register
+def _indexes(statement: IndexesStatement, certified: _Certified) -> Shown:
     head = certified.head(INDEXES_LIST, statement.head)
     if not rebuilds(head, [entry.provider.encode("ascii") for entry in statement.indexes]):
         raise ProofRefused("indexes", "they are not of all departments that have published one")
@@ -596,8 +595,9 @@ def _indexes(certified: _Certified, statement: IndexesStatement) -> Shown:
     return (f"{count} departments have published indexes of uses.", *words), {"indexes": facts}
 
 
-def _left_out(certified: _Certified, statement: LeftOutStatement) -> Shown:
-    _, facts = _receipt(certified, statement.receipt)
+@_statement.register
+def _left_out(statement: LeftOutStatement, certified: _Certified) -> Shown:
+    _, facts = _receipt(statement.receipt, certified)
     record, receipt = parse_leaf(statement.receipt.record.leaf), parse_item(statement.receipt.item)
     assert isinstance(receipt, Receipt), "it was checked"
     lines = receipt_lines(record)

@@ -38,7 +38,7 @@ def authorities(url: str) -> ssl.SSLContext | bool:
 
 
 def remedy_for(error: httpx2.HTTPError) -> str | None:
-    """Return what to do if a node's certificate was not accepted; None for any other error."""
+    """Return the remedy for a node's refused certificate. Returns None for any other error."""
     if "CERTIFICATE_VERIFY_FAILED" not in str(error):
         return None
     return next((remedy for cause, remedy in _CAUSES.items() if cause in str(error)), UNTRUSTED)

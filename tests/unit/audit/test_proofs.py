@@ -19,7 +19,8 @@ from audit.proofs.check import Proved, check_proof
 from audit.proofs.format import Proof, ProofRefused, parse_proof
 from audit.sources import leveldb
 from cli.main import main
-from cli.proofs import SHAPES, check_file
+from cli.proofs import KINDS as COMMANDS_KINDS
+from cli.proofs import check_file
 from contracts import grants
 from contracts.exchanges import Receipt, ReceiptLine, Receipts
 from ledger import store_keys
@@ -580,7 +581,7 @@ def test_golden_files_are_accepted_by_this_and_every_later_version(path: Path) -
 
 
 def test_there_is_a_golden_file_of_each_kind() -> None:
-    made = {*SHAPES, "left-out", "evidence", "genesis"}
+    made = {*COMMANDS_KINDS, "left-out", "evidence", "genesis"}
     assert {path.stem for path in GOLDEN.iterdir()} == made - {"voters"}
 
 

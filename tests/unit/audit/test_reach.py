@@ -1,4 +1,4 @@
-"""`audit.reach`, `graph`, `drawing` and `matrix`: who can have seen what, worked out twice."""
+"""`audit.reach`, `graph` and `drawing`: who can have seen what, worked out twice."""
 
 import json
 import random
@@ -12,10 +12,9 @@ from branches import write_store
 from click.testing import CliRunner
 from sharing_network import Network, make_network
 
-from audit.drawing import draw
+from audit.drawing import _short, draw
 from audit.forks import leaves
 from audit.graph import Cycle, as_graphml, cycles, providers, sharing_graph
-from audit.matrix import _short, draw_matrix
 from audit.reach import Sharing
 from audit.tables import Tables, make_tables
 from cli.main import main
@@ -248,25 +247,9 @@ def test_the_graph_has_each_grant_once_in_every_format(sharing: Sharing, tmp_pat
     assert read.number_of_edges() == graph.number_of_edges()
 
 
-def test_the_picture_draws_and_names_everything_and_is_always_the_same(sharing: Sharing) -> None:
+def test_the_picture_counts_what_went_from_whom_to_whom(sharing: Sharing) -> None:
     picture = draw(sharing, title="<Sharing> & more", note="of a test")
     assert picture == draw(sharing, title="<Sharing> & more", note="of a test")
-    root = ElementTree.fromstring(picture)
-    words = [element.text or "" for element in root.iter("{http://www.w3.org/2000/svg}text")]
-    assert "<Sharing> & more" in words
-    asked_for = {grant["dataset"].split("/")[1] for grant in sharing.grants.values()}
-    assert asked_for < set(words) and "tenants" in words
-    assert words.count("1 dataset that nobody asked for") == 2
-    assert words.count("service provision · legal obligation") == 6
-    assert {"45 exchanges", "0 exchanges", "who reads it"} < set(words)
-    titles = [element.text or "" for element in root.iter("{http://www.w3.org/2000/svg}title")]
-    for grant_id in sharing.grants:
-        assert any(grant_id in title for title in titles)
-
-
-def test_the_picture_of_many_grants_counts_what_went_from_whom_to_whom(sharing: Sharing) -> None:
-    picture = draw_matrix(sharing, title="<Sharing> & more", note="of a test")
-    assert picture == draw_matrix(sharing, title="<Sharing> & more", note="of a test")
     root = ElementTree.fromstring(picture)
     told = [element.text or "" for element in root.iter("{http://www.w3.org/2000/svg}title")]
     pairs: dict[tuple[str, str], list[str]] = {}
@@ -284,9 +267,7 @@ def test_the_picture_of_many_grants_counts_what_went_from_whom_to_whom(sharing: 
     assert {count: _short(count) for count in counts} == counts
 
 
-def test_the_commands_answer_from_a_directory(
-    network: Network, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_commands_answer_from_a_directory(network: Network, tmp_path: Path) -> None:
     folder, genesis = write_store(network.branch, tmp_path / "data"), tmp_path / "genesis.json"
     genesis.write_bytes(network.branch.genesis.to_json())
     of = [str(folder), "--genesis", str(genesis)]
@@ -315,12 +296,6 @@ def test_the_commands_answer_from_a_directory(
         done = run(main, ["audit", "graph", "draw", *of, "-o", str(output)])
         assert done.exit_code == 0, done.output
         assert output.stat().st_size > 1_000
-    monkeypatch.setattr("cli.graph.GRANTS_MAX", 1)
-    for name, more in (("table", ()), ("arrows", ("--every-grant",))):
-        output = tmp_path / f"{name}.svg"
-        assert run(main, ["audit", "graph", "draw", *of, "-o", str(output), *more]).exit_code == 0
-        same = output.read_bytes() == (tmp_path / "sharing.svg").read_bytes()
-        assert same == (name == "arrows")
     written = json.loads((tmp_path / "sharing.json").read_text(encoding="utf-8"))
     assert written["height"] == network.branch.checkpoint.height
     assert run(main, ["audit", "graph", "draw", *of, "-o", str(tmp_path / "x.gif")]).exit_code == 2
