@@ -94,12 +94,12 @@ def _archive(view: View, until_ms: int) -> Archive | None:
 
 
 def held_until(view: View) -> int:
-    """Return the time, in ms, before which enough departments hold all items; 0 for none."""
+    """Return the time, in ms, before which enough departments hold all items, or else 0."""
     return _number(view, HELD_ARCHIVE)
 
 
 def holders_of(view: View, time_ms: int) -> tuple[str, ...]:
-    """Return the departments that hold the items of a block of this time; none if it is newer."""
+    """Return the departments whose archives hold the items of a block of this time, if any."""
     for each in archives(view):
         if each.digest is not None and each.after_ms <= time_ms < each.until_ms:
             return each.having

@@ -75,7 +75,7 @@ def parse_calendar(document: bytes) -> Calendar:
 
 
 def offset_ms(utc_offset: Offset) -> int:
-    """Return how far local time is ahead of UTC, in milliseconds; negative in the west."""
+    """Return how far local time is ahead of UTC, in milliseconds. The west is negative."""
     hours, minutes = int(utc_offset[1:3]), int(utc_offset[4:6])
     total = (60 * hours + minutes) * MINUTE_MS
     return total if utc_offset[0] == "+" else -total

@@ -559,7 +559,7 @@ def next_rules(view: View) -> NextRules | None:
 
 
 def supported_rules(view: View, node_id: NodeId) -> int:
-    """Return the newest rules that a node knows, as it said on the ledger; 1 at least."""
+    """Return the newest rules that a node knows, as it said on the ledger. The least is 1."""
     value = view.get(supports_key(node_id))
     return 1 if value is None else int.from_bytes(value, "big")
 

@@ -248,7 +248,7 @@ class Certificate(Format, frozen=True):
 
     @property
     def median_s(self) -> int:
-        """The median of the signers' clocks, Unix seconds; the later one of two."""
+        """The median of the signers' clocks, in Unix seconds. Of two it is the later one."""
         return sorted(entry.timestamp_s for entry in self.signers)[len(self.signers) // 2]
 
     def to_bytes(self) -> bytes:

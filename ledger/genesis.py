@@ -189,7 +189,7 @@ class Genesis(Format, frozen=True):
 
     @property
     def height(self) -> int:
-        """The height at which the ledger begins; its first block has the next one."""
+        """The height at which the ledger begins. Its first block has the next one."""
         return 0 if self.continues is None else self.continues.certificate.height
 
     @property
@@ -478,7 +478,7 @@ def parse_genesis_file(data: bytes) -> GenesisFile:
     count, oldest = 1, content
     while oldest.continues is not None:
         count, oldest = count + 1, oldest.continues
-    if count > LINEAGE_MAX:  # what follows calls itself for each ledger
+    if count > LINEAGE_MAX:  # the parser calls itself for each ledger
         raise Malformed("genesis file", f"{count} ledgers, at most {LINEAGE_MAX} are allowed")
     return _genesis_file(content)
 

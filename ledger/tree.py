@@ -101,7 +101,7 @@ def compact_range(nodes: NodeReader, size: TreeSize) -> CompactRange:
 
 
 def root_of(leaves: Sequence[bytes]) -> bytes:
-    """Return the root over leaf hashes in order, 32 bytes; EMPTY_ROOT without leaves.
+    """Return the root over leaf hashes in order, 32 bytes. Returns EMPTY_ROOT for no leaves.
 
     Works level by level. An odd node at the end of a level moves up unchanged, which gives the tree
     of RFC 9162 §2.1.1.

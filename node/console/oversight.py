@@ -49,7 +49,7 @@ class ShownAlert(NamedTuple):
 
 
 class ShownGroup(NamedTuple):
-    """What one department can explain. main, others, days: as in `audit.alerts.Group`. hidden: how
+    """The alerts of one department. main, others, days: as in `audit.alerts.Group`. hidden: how
     many others there are beside those. grant_id: that a question names, "" if it is about all."""
 
     main: list[ShownAlert]

@@ -1,6 +1,6 @@
 """A task that decides requests by the department's own policies, as soon as they are on the ledger.
 
-It reads each executed block for requests and amendments of this department's datasets. At the start
+It reads only the blocks that request or amend a grant, so exchanges cost it nothing. At the start
 it reads the grants of each dataset with a policy, in small steps. If a policy permits or forbids a
 request, the node submits a signed record that cites it. If not, the request waits for a steward.
 
@@ -28,15 +28,15 @@ from ledger import store_keys
 from ledger.blocks import parse_any_leaf
 from ledger.codec import Decoder, Format
 from ledger.records import HEADER_BYTES_MAX, RecordLeaf, record_of_leaf
-from ledger.store_keys import place_of, read_document
-from ledger.types import Height, LeafIndex
+from ledger.store_keys import find_header, place_of, read_document, read_leaf
+from node.replica.chain import REQUESTING
 from node.replica.ports import Rejected
 from node.shell.identity import Author, Draft
 from node.shell.runtime import Node, Unknown
 
 _AMEND: Decoder[GrantAmend] = Decoder(GrantAmend, what="amendment", bytes_max=HEADER_BYTES_MAX)
 
-_ASKING = (b"grant.request", b"grant.amend")
+_ASKING = tuple(kind.encode() for kind in REQUESTING)
 
 ACTOR = "policy engine"
 
@@ -82,28 +82,36 @@ class Approver:
         self._node = node
         self._author = author
         self._deciding: set[asyncio.Task[None]] = set()
+        self._unread = range(0)
+        self._has_unread = asyncio.Event()
         self.decided = 0
 
     async def watch(self) -> None:
         """Decide each request. When cancelled, submitted decisions still reach the ledger."""
+        await self._node.until_whole()  # the policies are documents of older blocks
+        self._node.events.on_request.append(self._hear)
         try:
             await self._decide_all()
         finally:
+            self._node.events.on_request.remove(self._hear)
             for task in self._deciding:
                 task.cancel()
             await asyncio.gather(*self._deciding, return_exceptions=True)
 
+    def _hear(self, first: int, last: int) -> None:
+        self._unread = range(self._unread.start if self._unread else first, last + 1)
+        self._has_unread.set()
+
     async def _decide_all(self) -> None:
-        await self._node.until_whole()  # the policies are documents of older blocks
-        done = self._node.events.height
         await self._catch_up()
-        async for height in self._node.events.heights(done, certified=False):
+        while await self._has_unread.wait():
+            self._has_unread.clear()
+            heights, self._unread = self._unread, range(0)
             if not self._has_policy():
-                done = height  # no policy applies to these requests
                 await asyncio.sleep(NO_POLICY_S)
-            while done < height:
-                done += 1
-                for grant_id in self._asked_in(done):
+                continue
+            for height in heights:
+                for grant_id in self._asked_in(height):
                     await self._begin(grant_id)
 
     async def _begin(self, grant_id: bytes) -> None:
@@ -140,16 +148,13 @@ class Approver:
     def _asked_in(self, height: int) -> list[bytes]:
         """Return the grants of which a block requests a version."""
         store = self._node.store
-        last = store.get(store_keys.block_key(Height(height)))
-        before = store.get(store_keys.block_key(Height(height - 1))) if height > 1 else None
+        last, before = find_header(store.get, height), find_header(store.get, height - 1)
         assert last is not None, "an executed block is stored"
-        start = 0 if before is None else store_keys.read_number(before) + 1
         found = []
-        for index in range(start, store_keys.read_number(last)):
-            leaf = store.get(store_keys.leaf_key(LeafIndex(index)))
-            assert leaf is not None, "a block's leaves are stored"
+        for index in range(0 if before is None else before + 1, last):
+            leaf = read_leaf(store.get, index)
             if not any(kind in leaf for kind in _ASKING):
-                continue  # most leaves; what is left is parsed, as bytes say nothing for certain
+                continue  # only parsing can confirm the kind of the few others
             parsed = parse_any_leaf(leaf)
             if not isinstance(parsed, RecordLeaf):
                 continue

@@ -285,7 +285,7 @@ class PersonsQuestions:
         return ASKED.format(self._committed(question).hex())
 
     async def answers(self, office: str, sign_in: str) -> Sequence[AskedQuestion]:
-        """Return the person's questions to an office, the newest first; none if it is silent."""
+        """Return the person's questions to an office, the newest first. A silent one has none."""
         body = encode(AnswersWanted(self._author.department, sign_in))
         found: dict[bytes, AskedQuestion] = {}
         try:

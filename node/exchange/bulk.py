@@ -34,7 +34,6 @@ from contracts.exchanges import (
     parse_item,
 )
 from contracts.grants import Grant, grant
-from contracts.machine import Candidate
 from contracts.refusals import Explanation
 from contracts.state import receipts_list
 from ledger import store_keys
@@ -386,8 +385,7 @@ class Bulk:
         """
         raw = record.to_bytes()
         await asyncio.to_thread(self._journal.begin, self._side, record.record_id, raw)
-        known = Candidate(record, "", signature_valid=False)
-        answer = await self._node.submit(raw, wait="certified", timeout_s=TIMEOUT_S, known=known)
+        [answer] = await self._node.submit_all([record], wait="certified", timeout_s=TIMEOUT_S)
         if isinstance(answer, Unknown) or (
             isinstance(answer, ports.Rejected) and answer.code == "busy"
         ):
@@ -562,7 +560,7 @@ def _exchanges_of(items: Sequence[bytes]) -> list[bytes]:
 
 
 def _amounts(entry: StreamEntry) -> tuple[int, int]:
-    """Return the rows and bytes of an exchange; 0 for an acknowledgement."""
+    """Return the rows and bytes of an exchange. An acknowledgement has none."""
     item = entry.item
     return (item.rows, item.size_bytes) if isinstance(item, Receipt) else (0, 0)
 

@@ -196,7 +196,7 @@ class Indexing:
                 yield provider, known
 
     def settled_ms(self) -> int:
-        """Return the time of the newest certified block, but at most this clock's; 0 without one.
+        """Return the time of the newest certified block, but at most this clock's, or else 0.
 
         Until a block has a later time, others may bring receipts from before. Until it is
         certified, its receipts may go, if the departments continue the ledger. A leader may date

@@ -46,7 +46,7 @@ from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.records import Record, RecordLeaf, parse_leaf, record_of_leaf
 from ledger.store_keys import Place, find_record, read_leaf
-from ledger.types import Height, LeafIndex
+from ledger.types import LeafIndex
 from node.errors import Unavailable
 from node.exchange.vault import Begun, Unfinished
 from node.replica import ports
@@ -521,8 +521,7 @@ def _items_since(
     most of the ledger, so a leaf is parsed only if a wanted grant is in it, and an item only if it
     has a wanted exchange.
     """
-    place = reader.get(store_keys.block_key(Height(height))) if height else None
-    start = 0 if place is None else store_keys.read_number(place)
+    start = store_keys.find_header(reader.get, height) or 0
     grants = sorted(set(wanted.values()))
     for key, leaf in reader.scan(store_keys.leaf_key(LeafIndex(start)), b"m"):
         if not any(grant_id in leaf for grant_id in grants):

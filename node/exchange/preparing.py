@@ -148,18 +148,18 @@ class Reserved:
 
 # Threads that read sources: one while it keeps up, more while reads wait.
 #
-# A read from a local table is short, and most of it needs the interpreter: several threads would
-# only hinder each other and the event loop. A slow source delays the reads behind it for at most
-# twice LATE_S, because another thread joins then. These threads only read, so that sources never
-# delay the node's own writes.
+# A read from a local table is short, and most of it needs the interpreter. Several threads would
+# only hinder each other and the event loop: with one, a thousand exchanges took 0.75 s of processor
+# time instead of 0.92 s. A slow source delays the reads behind it for at most twice LATE_S, because
+# another thread joins then. These threads only read, so sources never delay the node's own writes.
 #
-# Consumers share the threads and take turns, so that a consumer with slow queries delays only
-# itself. Sources share them too: one whose system hangs delays no read of another. Short queries
-# have threads of their own, so that a person does not wait for an app's long lists.
+# A consumer holds at most half of the threads, and so does a source. So a source that hangs delays
+# no read of another one. Consumers of one source take turns: a consumer waits for its turn,
+# and not for all slow queries of another one. Short queries have threads of their own, so that a
+# person does not wait for an app's long lists.
 
 THREADS_MAX = 8
-"""Limit of the threads for short queries, and as many for others. As many queries wait as there may
-be exchanges in flight."""
+"""Limit of the threads of one `Readers`. The exchanges in flight limit the waiting reads."""
 
 SHORT_MAX = 16
 """Limit of the people whom a short query names. A thousand take a thread for seconds."""
@@ -274,7 +274,7 @@ class Readers:
                     if loop.time() > read.until_s:
                         raise TimeoutError
                     settle = partial(_settle, read.done, read.work(), None)
-                except Exception as error:  # noqa: BLE001 - whoever asked raises it
+                except Exception as error:  # noqa: BLE001 - the caller raises it
                     settle = partial(_settle, read.done, None, error)
                 with self._lock:
                     self._consumers.give_back(line.consumer)
@@ -426,6 +426,7 @@ class Preparer:
         self._spool = spool
         self._limits = node.config.limits
         self._short, self._long = Readers(), Readers()
+        self._silent: set[str] = set()  # datasets whose source did not answer its latest read
 
     async def prepare(self, asked: ExchangeRequest, known: Grant) -> Prepared:
         """Read the data of an admissible request. Raises Denied, RpcError."""
@@ -453,8 +454,11 @@ class Preparer:
             prepared = working.result()
             return prepared
         except (*_KNOWN, TimeoutError) as error:
-            if isinstance(error, TimeoutError) and not self._had_time(reading):
-                raise RpcError("busy", "too many long queries are under way") from None
+            is_late = isinstance(error, TimeoutError)
+            if isinstance(error, SourceUnavailable) or (is_late and self._had_time(reading)):
+                self._silent.add(name)
+            elif is_late and name not in self._silent:
+                raise RpcError("busy", "too many queries are under way") from None
             if isinstance(error, SourceUnavailable | SourceMisbehaved | TimeoutError):
                 measures.source_errors.labels(name).inc()
             failure = _translated(error, name)
@@ -469,7 +473,7 @@ class Preparer:
                 working.add_done_callback(lambda done: _thrown_away(done, result))
 
     def _had_time(self, reading: _Reading) -> bool:
-        """Return whether a source had all of its time. If not, its query had to wait for others."""
+        """Return True if a source had all of its time. If not, its query waited for others."""
         timeout_s = self._limits.source_timeout_ms / 1000
         return reading.began_s is not None and time.monotonic() >= reading.began_s + timeout_s
 
@@ -564,6 +568,7 @@ class Preparer:
             if reading.named and not isinstance(error, SourceBroken):
                 self._tag(known, key, reading, people)
             raise
+        self._silent.discard(offered.offer.name)
         self._tag(known, key, reading, people)
         more = Counts(1, stepped(cut.count), stepped_bytes(result.size_bytes))
         prepared = self._prepared(asked, known, offered, result, more, reading.subjects)

@@ -143,9 +143,10 @@ class Endings:
 
 @dataclass(slots=True)
 class Release:
-    """The release of one exchange. submitted_ms: a time of the monotonic clock, not after the
-    receipt's submission. For a repeated release: not after the majority was asked.
+    """The release of one exchange.
 
+    submitted_ms: start of the release window, by the monotonic clock. The node sets it before it
+    submits the receipt. For a repeated release, it sets it before the read barrier.
     height: of the block with its receipt, None while unknown. delivered_bytes: bytes that were let
     through. stopped: the reason why no more data leaves, None while it may.
     """
@@ -371,7 +372,7 @@ class Provider:
     async def stop(self) -> None:
         """Stop, once all records are submitted. Releases under way are voided.
 
-        What is being read ends first: its persons count already, so it needs a receipt.
+        Running reads end first. Their persons count already, so each needs a receipt.
         """
         self._stopping.set()
         beginning = [task for _, task in self._beginning.values()]

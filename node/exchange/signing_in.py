@@ -13,7 +13,6 @@ Nothing else says whose data is meant. So a portal cannot ask about somebody els
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import lru_cache
 from typing import Any
 
 from joserfc import jws, jwt
@@ -140,7 +139,6 @@ def _claims(token: str, known: IssuerKey) -> dict[str, Any] | None:
         return None
 
 
-@lru_cache(64)
 def _key(known: IssuerKey) -> Any:
     return import_key(dict(as_jwk(known)))
 

@@ -18,7 +18,7 @@ def service_of(request: Request) -> Service:
 
     Without a token, they are those of the department that runs the node.
     """
-    service: Service = getattr(request.state, "service", request.app.state.service)
+    service: Service = request.scope.get("state", {}).get("service") or request.app.state.service
     return service
 
 

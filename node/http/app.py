@@ -34,7 +34,7 @@ from node.http import (
 )
 from node.http.access import Anybody
 from node.http.description import PROBLEMS, describe
-from node.http.edge import Edge, WebPages
+from node.http.edge import DirectRoute, Edge, WebPages
 from node.http.problems import (
     Problem,
     answer_failure,
@@ -50,7 +50,13 @@ from node.http.service import Service
 
 def make_app(service: Service) -> Edge:
     """Make the ASGI application of one node."""
-    return Edge(make_routes(service), service, _pages if service.config.console.enabled else None)
+    direct = {
+        f"/v1{route.path}": route
+        for route in (*records.router.routes, *exchanges.router.routes)
+        if isinstance(route, DirectRoute)
+    }
+    pages = _pages if service.config.console.enabled else None
+    return Edge(make_routes(service), direct, service, pages)
 
 
 async def _pages(service: Service) -> WebPages:
@@ -81,7 +87,7 @@ def make_routes(service: Service) -> FastAPI:
     app.state.questions = anyio.CapacityLimiter(1)  # they have a thread of their own
     app.state.proofs = anyio.CapacityLimiter(1)
     app.state.harvests = harvest.Harvests()
-    parts = (  # the busiest first: a request tries one after the other
+    parts = (
         exchanges,
         records,
         batches,

@@ -1,13 +1,7 @@
-"""Token, limits and headers of every request, and a shortcut for the busiest routes.
+"""Token, limits and headers of every request, and the way into the busiest routes.
 
 The node reads or parses nothing of a request with a token before the token has a place for it
 (`Share`). The routes in `OPEN`, `CATALOGUE` and some pages need no token.
-
-Most requests of a busy node go to `POST /v1/records` and `POST /v1/exchanges`. For these the
-framework costs more than everything else, consensus included. So this module serves them in plain
-ASGI, under the same rules and the same description. `node.http.records` and `node.http.exchanges`
-have the routes and say what they do. Requests that are not in their plain form (`dry_run`, a wrong
-query, body or role) go to the framework.
 """
 
 import asyncio
@@ -15,27 +9,34 @@ import json
 import re
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Hashable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-import msgspec
 from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
-from starlette.requests import ClientDisconnect
+from fastapi.dependencies.utils import request_params_to_args
+from fastapi.exceptions import RequestValidationError
+from fastapi.routing import APIRoute
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from ledger.bounded import Shares
+from node.errors import Unavailable
 from node.http.access import APP_ROLES
-from node.http.exchanges import KEY, exchange
-from node.http.models import ExchangeWanted
-from node.http.problems import SAFE_HEADERS, Problem, blocks_missing
+from node.http.parameters import check_names, declared_names
+from node.http.problems import (
+    SAFE_HEADERS,
+    Problem,
+    answer_unavailable,
+    answer_validation,
+    blocks_missing,
+)
 from node.http.service import Service
 from node.http.tokens import Token, holder
-from node.http.writing import take_record
 from node.shell.accepting import ConnectionPlace
-from node.shell.runtime import Wait
 
 # A token may hold at most as many places as are still free.
 #
@@ -237,6 +238,9 @@ LARGE_MAX = 32
 LARGE_BYTES_PER_S = 16 * 1024 * 1024
 """Larger bodies: how many a node holds at a time, and how many bytes it parses in a second."""
 
+JSON_TYPE = re.compile(r"application/([^/;]*\+)?json *(;.*)?", re.IGNORECASE)
+"""Content types of a JSON body (RFC 8259 §11, RFC 6839 §3.1)."""
+
 JSON_VALUES_MAX = 100_000
 """Limit of the values in a body, counted by its commas: JSON takes time by value, not by byte."""
 
@@ -260,20 +264,7 @@ as much. The rows stay on disk until there is room for them."""
 STREAMED = "/v1/bulk/"
 """Bodies below this path may have any length: the node reads them piece by piece."""
 
-RECORDS = "/v1/records"
 EXCHANGES = "/v1/exchanges"
-JSON = b"application/json"
-
-_PLAIN: dict[bytes, Wait] = {
-    b"": "certified",
-    b"wait=certified": "certified",
-    b"wait=committed": "committed",
-}
-"""Queries with which `RECORDS` is served here."""
-
-_PLAIN_EXCHANGE = (EXCHANGES, b"", JSON)
-"""Path, query and content type with which an exchange is served here."""
-
 
 PAGES = re.compile("/((console|docs|my-data|redoc|ui|verify)(/.*)?)?")
 """Addresses that people open in a browser."""
@@ -326,6 +317,98 @@ class WebPages(Protocol):
         """Return the person whose session is in a Cookie header, or None."""
 
 
+class DirectRoute(APIRoute):
+    """One of the busiest routes. It bypasses FastAPI, for speed.
+
+    `Edge` passes every request of the route to `answer`. That reads the same declaration
+    from which FastAPI describes the route. The address has no parameters, each dependency is a
+    coroutine that takes only the request, and the function returns a model.
+    """
+
+    def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
+        """Return the handler of the route's requests."""
+        return self.answer
+
+    async def answer(self, request: Request) -> Response:
+        """Check a request, and call the route's function. Raises Problem."""
+        try:
+            result = await self.endpoint(**await self._arguments(request))
+        except RequestValidationError as error:
+            return await answer_validation(request, error)
+        except Unavailable as error:
+            return await answer_unavailable(request, error)
+        return Response(result.model_dump_json(), self.status_code or 200, None, "application/json")
+
+    async def _arguments(self, request: Request) -> dict[str, Any]:
+        """Return the function's arguments. Raises Problem, RequestValidationError."""
+        declared, has_query = self.dependant, bool(request.scope["query_string"])
+        if has_query:
+            check_names(request, declared_names(declared))
+        values: dict[Any, Any] = {}
+        for each in declared.dependencies:
+            assert each.call is not None, "a dependency has a function"
+            values[each.name] = await each.call(request)
+        if declared.request_param_name is not None:
+            values[declared.request_param_name] = request
+        faults: list[Any] = []
+        if has_query:  # else the function's defaults hold
+            found, faults = request_params_to_args(declared.query_params, request.query_params)
+            values |= found
+        found, more = request_params_to_args(declared.header_params, request.headers)
+        values |= found
+        faults += more
+        for field in declared.body_params:
+            values[field.name], more = field.validate(await _body(request), loc=("body",))
+            faults += more
+        if faults:
+            raise RequestValidationError(faults)
+        return values
+
+
+async def _body(request: Request) -> object:
+    """Return a request's JSON, or its bytes if it has another content type."""
+    raw = await request.body()
+    if not raw:
+        return {}  # the model then names each missing member
+    if JSON_TYPE.fullmatch(request.headers.get("content-type", "")) is None:
+        return raw
+    try:
+        return _parse_json(raw)
+    except json.JSONDecodeError as error:
+        fault = {"loc": ("body", error.pos), "msg": "JSON decode error"}
+        raise RequestValidationError([fault]) from None
+
+
+def _parse_json(raw: bytes) -> object:
+    """Parse a body of JSON. Raises JSONDecodeError if it is malformed.
+
+    Raises Problem if it has too many values, or an object that names a member twice. Parsers keep
+    only the last of these (RFC 8259 §4). Then an answer would not be what its request seems to say.
+    """
+    if raw.count(b",") >= JSON_VALUES_MAX:
+        raise Problem("body-too-large", f"a body of JSON has at most {JSON_VALUES_MAX} values")
+    try:
+        return json.loads(raw, object_pairs_hook=_members)
+    except json.JSONDecodeError:
+        raise
+    except UnicodeDecodeError:
+        raise Problem("invalid-request", "the body is not UTF-8") from None
+    except RecursionError:
+        raise Problem("invalid-request", "the body is nested too deeply") from None
+    except ValueError:
+        raise Problem("invalid-request", "a number in the body has too many digits") from None
+
+
+def _members(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    """Return an object's members. Raises Problem if two have one name."""
+    members: dict[str, object] = {}
+    for name, value in pairs:
+        if name in members:
+            raise Problem("invalid-request", f"an object in the body names {name[:100]!r} twice")
+        members[name] = value
+    return members
+
+
 class Edge:
     """The outermost ASGI application. It limits bodies, adds the ledger's headers, answers
     failures."""
@@ -333,11 +416,17 @@ class Edge:
     def __init__(
         self,
         app: ASGIApp,
+        direct: Mapping[str, DirectRoute],
         service: Service,
         pages: Callable[[Service], Awaitable[WebPages]] | None = None,
     ) -> None:
-        """Join the parts. pages: makes the application of the pages; None: there are none."""
+        """Join the parts.
+
+        direct: the routes that take a POST without `app`, by address. pages: makes the application
+        of the pages, if the node has any.
+        """
         self._app = app
+        self._direct = direct
         self._make_pages = pages
         self._pages: asyncio.Future[WebPages] | None = None
         self._service = service
@@ -494,8 +583,8 @@ class Edge:
     async def _route(
         self, scope: Scope, receive: Receive, send: Send, service: Service, token: Token
     ) -> None:
-        """Limit the body and pass the request to the fastest handler. Raises Problem."""
-        path, method, query = scope["path"], scope["method"], scope["query_string"]
+        """Limit the body and pass the request to its route. Raises Problem."""
+        path, is_post = scope["path"], scope["method"] == "POST"
         if path.startswith(STREAMED):
             await self._app(scope, receive, send)
             return
@@ -508,23 +597,19 @@ class Edge:
             raw = await self._body(receive, limit, sender, places)
             if raw is None:
                 return
-            may_write = method == "POST" and token.role in APP_ROLES
-            if may_write and path == RECORDS and query in _PLAIN:
-                wait = _PLAIN[query]
-                written = await take_record(service, raw, token, wait=wait, dry_run=False)
-                await _answer(send, 201, msgspec.json.encode(written.model_dump()))
-                return
-            content_type = _header(scope, b"content-type")
-            if raw and b"json" in content_type.lower():
-                _check_json(raw)
-            if may_write and path == EXCHANGES:
+            receive = _again(raw, receive)
+            if is_post and path == EXCHANGES and token.role in APP_ROLES:
                 with self._room(scope, EXCHANGE_BYTES):
                     pass
                 scope["state"]["room"] = partial(self._hold_room, places, sender)
-            if may_write and (path, query, content_type) == _PLAIN_EXCHANGE:
-                await self._exchange(raw, scope, receive, send, service, token)
-            else:
-                await self._app(scope, _again(raw, receive), send)
+            if is_post and path in self._direct:
+                response = await self._direct[path].answer(Request(scope, receive))
+                await response(scope, receive, send)
+                return
+            if raw and b"json" in _header(scope, b"content-type").lower():
+                with suppress(json.JSONDecodeError):  # FastAPI says where the fault is
+                    _parse_json(raw)
+            await self._app(scope, receive, send)
 
     async def _body(
         self, receive: Receive, limit: int, holder: str, places: ExitStack
@@ -556,35 +641,6 @@ class Edge:
             self._next_large_s[holder] = turn_s + rest_s
             await asyncio.sleep(turn_s - now_s)
         return b"".join(parts)
-
-    async def _exchange(
-        self,
-        raw: bytes,
-        scope: Scope,
-        receive: Receive,
-        send: Send,
-        service: Service,
-        token: Token,
-    ) -> None:
-        """Serve a request as `node.http.exchanges.exchange` does. Raises Problem.
-
-        A malformed request goes to the framework, which explains the fault.
-        """
-        key = None
-        try:
-            if any(name == b"idempotency-key" for name, _ in scope["headers"]):
-                key = _header(scope, b"idempotency-key").decode("latin-1")
-                if KEY.fullmatch(key) is None:
-                    raise ValueError(key)
-            wanted = ExchangeWanted.model_validate(json.loads(raw))
-        except (ValueError, RecursionError):
-            await self._app(scope, _again(raw, receive), send)
-            return
-        room = scope["state"]["room"]
-        result = await exchange(service, token, wanted, room, idempotency_key=key)
-        body = result.model_dump_json().encode()
-        del result  # its rows take several times the memory, and the client may read slowly
-        await _answer(send, 200, body)
 
     def _room(self, scope: Scope, size: int) -> AbstractContextManager[None]:
         """Hold room for an answer of `size` bytes until it was read. Raises Problem."""
@@ -704,36 +760,6 @@ def _header(scope: Scope, wanted: bytes) -> bytes:
     return b""
 
 
-def _check_json(raw: bytes) -> None:
-    """Check that a body of JSON has few values, and that no object names a member twice.
-
-    Parsers keep only the last one of these (RFC 8259 §4). Then an answer would not be what its
-    request seems to say. Raises Problem.
-    """
-    if raw.count(b",") >= JSON_VALUES_MAX:
-        raise Problem("body-too-large", f"a body of JSON has at most {JSON_VALUES_MAX} values")
-    try:
-        json.loads(raw, object_pairs_hook=_members)
-    except json.JSONDecodeError:
-        return  # the framework says where
-    except UnicodeDecodeError:
-        raise Problem("invalid-request", "the body is no UTF-8") from None
-    except RecursionError:
-        raise Problem("invalid-request", "the body is nested too deeply") from None
-    except ValueError:
-        raise Problem("invalid-request", "a number in the body has too many digits") from None
-
-
-def _members(pairs: list[tuple[str, object]]) -> dict[str, object]:
-    """Return an object's members. Raises Problem if two have one name."""
-    members: dict[str, object] = {}
-    for name, value in pairs:
-        if name in members:
-            raise Problem("invalid-request", f"an object in the body names {name[:100]!r} twice")
-        members[name] = value
-    return members
-
-
 def _too_large(limit: int) -> Problem:
     return Problem("body-too-large", f"a body has at most {limit} bytes")
 
@@ -747,12 +773,6 @@ async def _send_in_parts(send: Send, message: Message) -> None:
             await send({"type": "http.response.body", "body": part, "more_body": True})
         message["body"] = rest
     await send(message)
-
-
-async def _answer(send: Send, status: int, body: bytes) -> None:
-    headers = [(b"content-type", JSON), (b"content-length", str(len(body)).encode())]
-    await send({"type": "http.response.start", "status": status, "headers": headers})
-    await send({"type": "http.response.body", "body": body})
 
 
 def _again(body: bytes, receive: Receive) -> Receive:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import re
 from typing import Annotated
 
 from fastapi import Header, Path, Query
@@ -40,9 +39,6 @@ from node.shell.store.leveldb import StateView
 
 router = RouteGroup(prefix="/exchanges", tags=["exchanges"])
 
-KEY = re.compile(r"[\x20-\x7e]{1,64}")
-"""Pattern of an exchange's Idempotency-Key."""
-
 PAGE_CHUNKS = 16
 """Limit of the chunks in one answer, about 4 MiB."""
 
@@ -54,7 +50,7 @@ ExchangeKey = Annotated[
     str | None,
     Header(
         alias="Idempotency-Key",
-        pattern=f"^{KEY.pattern}$",
+        pattern=r"^[\x20-\x7e]{1,64}$",
         description="a retry with the same key gets the same answer and receipt, for ten minutes",
     ),
 ]
@@ -66,7 +62,7 @@ def check_scope(token: Token, dataset: str) -> None:
         raise Problem("outside-scope", f"{token.name} may use {', '.join(token.datasets)}")
 
 
-@router.post("")
+@router.post_directly("")
 async def exchange(
     service: ServiceDep,
     token: App,

@@ -143,7 +143,7 @@ def _providers(service: Service) -> list[str]:
 
 @dataclass(slots=True)
 class _Office:
-    """What came from one department. shown: None if it has no index, or did not answer. missing:
+    """The answer of one department. shown: None if it has no index, or did not answer. missing:
     also if its index is old."""
 
     department: str

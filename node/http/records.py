@@ -35,7 +35,7 @@ router = RouteGroup(tags=["ledger"])
 PAGE_BYTES_MAX = 8 * 1024 * 1024
 
 
-@router.post("/records", status_code=201, openapi_extra=taking(BYTES_TYPE))
+@router.post_directly("/records", status_code=201, openapi_extra=taking(BYTES_TYPE))
 async def submit_record(
     service: ServiceDep,
     request: Request,

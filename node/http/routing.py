@@ -1,15 +1,18 @@
-"""The routes of one part of the HTTP API, with what FastAPI does not do, or does slowly."""
+"""Routes and groups of routes that check more than FastAPI's own, or take less time."""
 
 from collections.abc import Callable, Coroutine
 from functools import cached_property
-from typing import Any
+from typing import Any, TypeVar
 
 from fastapi import APIRouter, Request, Response
 from fastapi.routing import APIRoute
 from starlette.routing import Match, Route
 from starlette.types import Scope
 
+from node.http.edge import DirectRoute
 from node.http.parameters import check_names, declared_names
+
+Endpoint = TypeVar("Endpoint", bound=Callable[..., Any])
 
 
 class StrictRoute(APIRoute):
@@ -44,6 +47,17 @@ class RouteGroup(APIRouter):
     ) -> None:
         """Make an empty group. tags, prefix: of all its routes."""
         super().__init__(prefix=prefix, tags=[*tags], route_class=route_class)
+
+    def post_directly(self, path: str, **options: Any) -> Callable[[Endpoint], Endpoint]:
+        """Declare a `DirectRoute`, as `post` declares other routes."""
+
+        def declare(endpoint: Endpoint) -> Endpoint:
+            self.add_api_route(
+                path, endpoint, methods=["POST"], route_class_override=DirectRoute, **options
+            )
+            return endpoint
+
+        return declare
 
     def matches(self, scope: Scope) -> tuple[Match, Scope]:
         """Return how far a request matches one of the routes, and what it adds to the scope."""

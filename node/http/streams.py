@@ -22,7 +22,7 @@ from ledger import store_keys
 from ledger.blocks import parse_any_leaf
 from ledger.bounded import Recent
 from ledger.records import RecordLeaf, parse_leaf
-from ledger.types import Height, LeafIndex
+from ledger.types import LeafIndex
 from node.http.access import Reader, ServiceDep
 from node.http.media import answering
 from node.http.parameters import KindQuery
@@ -188,6 +188,6 @@ def _end_of_block(reader: StoreReader, height: int) -> int:
     """Return the index after a block's last leaf, which is its header. Returns 0 for height 0."""
     if height == 0:
         return 0
-    header_at = reader.get(store_keys.block_key(Height(height)))
+    header_at = store_keys.find_header(reader.get, height)
     assert header_at is not None, "a certified block is stored"
-    return store_keys.read_number(header_at) + 1
+    return header_at + 1

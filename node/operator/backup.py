@@ -556,7 +556,7 @@ def _enrolled_anew(
 def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
     """Take a lost vault, or the lost secret that opens it, from a backup of the same node.
 
-    What is there stays. Raises the errors of `read_backup`, IdentityInvalid if neither is lost or
+    Existing files stay. Raises the errors of `read_backup`, IdentityInvalid if neither is lost or
     if they do not fit each other, StoreInUse while the node runs, Unavailable.
     """
     data = config.path(config.node.data)

@@ -146,9 +146,9 @@ def _keys(config: Config, _: int) -> HealthCheck:
 
 
 def certificate_until_ms(config: Config) -> int | None:
-    """Return when the certificate for apps, or one of its chain, expires; None without one.
+    """Return when the certificate for apps, or one of its chain, expires, as Unix time.
 
-    Unix time. Raises ConfigInvalid if it cannot be used.
+    Returns None if there is no certificate. Raises ConfigInvalid if it cannot be used.
     """
     files = tls_files(config)
     if not files:
@@ -236,7 +236,7 @@ _BACK_UP = Text("Run `concordat-node backup FILE` now, and have it run each day.
 
 
 def backup_ms(config: Config) -> int | None:
-    """Return when the last backup was made, as Unix time; None if there is no readable mark."""
+    """Return the Unix time of the last backup. Returns None if there is no readable mark."""
     try:
         return int((config.path(config.node.spool) / BACKUP_FILE).read_text("ascii"))
     except (OSError, ValueError):
@@ -381,7 +381,7 @@ def note_free(config: Config, *, now_ms: int) -> None:
 
 
 def _notes(config: Config) -> list[tuple[int, Mapping[str, int]]]:
-    """Return the notes, oldest first; none if the file is missing or damaged."""
+    """Return the notes, oldest first. A missing or damaged file has none."""
     try:
         notes = json.loads((config.path(config.node.spool) / FREE_FILE).read_bytes())
         return [
@@ -393,7 +393,7 @@ def _notes(config: Config) -> list[tuple[int, Mapping[str, int]]]:
 
 
 def full_ms(disk: Disk, notes: Iterable[tuple[int, Mapping[str, int]]], *, now_ms: int) -> int:
-    """Return when a disk will be full, as Unix time; 0 if it does not fill, or nobody knows yet.
+    """Return when a disk will be full, as Unix time. Returns 0 unless it is known to fill.
 
     notes: free bytes by disk at earlier times, oldest first. The rate needs a day of them.
     """

@@ -211,8 +211,8 @@ def move(
 def enrol_again(config: Config, genesis: GenesisFile) -> tuple[str, EnrolmentFile] | None:
     """Enrol a moved node for the new ledger, if it was enrolled for the old one and not admitted.
 
-    Returns what to propose (`renewal.proposal_for`) with the enrolment; None if there is nothing to
-    propose. Raises NodeError or LedgerError.
+    Returns what to propose (`renewal.proposal_for`) with the enrolment, or None if there is nothing
+    to propose. Raises NodeError or LedgerError.
     """
     identity = load_identity(config.path(config.node.keys))
     with closing(LevelStore(config.path(config.node.data))) as store:

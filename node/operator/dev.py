@@ -223,7 +223,10 @@ def _found(
     *,
     settings: tuple[Setting, ...] = (),
 ) -> None:
-    """Make keys, genesis and configuration of the departments, and the registry's source."""
+    """Make keys, genesis and configuration of the departments, and the registry's source.
+
+    Only the departments in NAMES get an address for apps. Any others cannot serve HTTP.
+    """
     base.mkdir(parents=True, exist_ok=True)
     port = int(http_listen.rpartition(":")[2])
     addresses = dict(zip(NAMES, _addresses(http_listen), strict=True))

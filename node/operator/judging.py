@@ -47,7 +47,7 @@ log = structlog.get_logger("concordat")
 
 
 def offered_fields(view: View, publisher: str, name: str) -> tuple[SourceField, ...]:
-    """Return the fields of a dataset as it is published now; none if it is not."""
+    """Return the fields of a dataset as it is published now. An unpublished one has none."""
     known = catalog.dataset(view, publisher, name)
     return () if known is None else _fields(known)
 
@@ -63,7 +63,7 @@ def _fields(known: catalog.Dataset) -> tuple[SourceField, ...]:
 def faults_of(
     dataset: str, source: Source, fields: tuple[SourceField, ...], *, names_rows: bool = False
 ) -> list[NodeError]:
-    """Return the reasons why a source cannot serve its dataset; empty if it can. Blocking.
+    """Return the reasons why a source cannot serve its dataset, if there are any. Blocks.
 
     fields: none if the dataset is not published. Then the source only has to open. names_rows: see
     `Source.sample`. Alarms name none, because they go into logs and mails.

@@ -159,7 +159,7 @@ def proposal_for(config: Config, view: View, node_id: bytes | None) -> str:
 
 
 def _old_identity(keys: Path, data: Path, *, force: bool) -> Identity | None:
-    """Load the keys of the node to replace; None if they are lost. Raises if it has to stay."""
+    """Load the old node's keys. Returns None if they are lost. Raises if the node has to stay."""
     try:
         old = load_identity(keys)
     except KeysLost:

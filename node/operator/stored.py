@@ -28,7 +28,7 @@ class _StoredState:
 
 
 def from_store(config: Config, read: Callable[[View], Found]) -> Found | None:
-    """Return what `read` finds in the state; None if this node has no ledger yet.
+    """Return what `read` finds in the state. Returns None if this node has no ledger yet.
 
     Raises Unavailable if the store cannot be read.
     """

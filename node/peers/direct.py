@@ -160,8 +160,8 @@ class Heard:
     def _next(self) -> tuple[FrameType, bytes] | None:
         """Return the next whole frame, or None once all bytes are used.
 
-        `_lacked` is what the incomplete frame lacked before the newest bytes; None if another has
-        begun since.
+        `_lacked` is what the incomplete frame lacked before the newest bytes. It is None if another
+        frame has begun since.
         """
         while True:
             if self._under_way is not None:

@@ -96,7 +96,7 @@ def add_anchor(context: ssl.SSLContext, tls_key: bytes) -> None:
 
 
 def peer_key(connection: ssl.SSLObject) -> bytes:
-    """Return the public key, 32 bytes, that the peer has proved to hold; empty if not Ed25519."""
+    """Return the 32 bytes of the peer's proved public key. Returns b"" unless it is Ed25519."""
     certificate = connection.getpeercert(binary_form=True)
     if certificate is None:
         return b""

@@ -498,6 +498,10 @@ class Appended:
     voters_before: VoterSets
 
 
+REQUESTING = ("grant.request", "grant.amend")
+"""Kinds of records that wait for a decision."""
+
+
 class Chain:
     """The executed ledger over a write buffer.
 
@@ -505,7 +509,8 @@ class Chain:
     the state at this height, and earlier blocks may be missing (`node.replica.history`).
 
     Invariants: the buffer holds exactly genesis and the blocks 1 … tip.height, or those from
-    `begins` on. No block above `unchanged_above` changed the voters.
+    `begins` on. No block above `unchanged_above` changed the voters. No block above
+    `requested_height` requests or amends a grant.
     """
 
     __slots__ = (
@@ -520,6 +525,7 @@ class Chain:
         "_rules_known",
         "_state_tree",
         "begins",
+        "requested_height",
         "tip",
         "unchanged_above",
         "view",
@@ -559,6 +565,7 @@ class Chain:
         joined = buffer.get(store_keys.JOINED_MARK)
         self.begins = 0 if joined is None else parse_tip(joined).height
         self.unchanged_above = self._last_change()
+        self.requested_height = self.tip.height
         self._edge = RightEdge.rebuild(TreeSize(self.tip.tree_size), leaf=self.leaf, tile=self.tile)
 
     def nonce_used(self, key: bytes, nonce: bytes) -> bool:
@@ -618,6 +625,8 @@ class Chain:
         )
         if block.tip.voters != before.voters:
             self.unchanged_above = block.tip.height
+        if any(record.header.kind in REQUESTING for record in block.accepted):
+            self.requested_height = block.tip.height
         self._write(block)
         self.tip = block.tip
         return Appended(block, self.checkpoint(), before.voters)
@@ -775,7 +784,7 @@ class Chain:
         return tip
 
     def _last_change(self) -> int:
-        """Return a height above which no block changed the voters; the tip's if none is known."""
+        """Return a height above which no block changed the voters. The default is the tip's."""
         mark = self._buffer.get(store_keys.VOTERS_MARK) or b""
         is_newest = mark[8:] == self.tip.height.to_bytes(8, "big")
         return store_keys.read_number(mark[:8]) if is_newest else self.tip.height

@@ -226,7 +226,8 @@ class Cosigning:
     def sign_newest(self) -> None:
         """Sign the newest block, which covers all before it, to show how far this node is.
 
-        It signs nothing above a change of voters, which may still need this node's signature.
+        `Replica.tick` calls it every few seconds. A node without a vote signs only here. It signs
+        nothing above a change of voters, which may still need its signature.
         """
         if self._chain.tip.height > self.signed_height and self.uncertified_change() is None:
             self._sign(self._chain.checkpoint())

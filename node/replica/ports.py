@@ -73,7 +73,7 @@ class NodeSigner(Protocol):
         """Return the proposal key's Ed25519 signature, 64 bytes."""
 
     def seal(self, message: bytes) -> bytes:
-        """Return a keyed digest that only this node can make, 32 bytes; the same for a message."""
+        """Return a deterministic keyed digest of 32 bytes that only this node can make."""
 
 
 class SignatureChecker(Protocol):

@@ -109,7 +109,7 @@ class RaftLog:
         return read_hard_state(self._buffer.get(store_keys.HARD_STATE_MARK))
 
     def compacted(self) -> EntryPoint:
-        """Return the position before the first stored entry; in a whole log, with the ledger id."""
+        """Return the position before the first stored entry. A whole log's has the ledger id."""
         return self._start
 
     def last_index(self) -> int:

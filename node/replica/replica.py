@@ -99,7 +99,10 @@ REST_TICKS_MAX = 10
 """Limit of the ticks that an idle node may count together."""
 
 LEARNERS_SIGN_TICKS = 100
-"""Ticks between two signatures of a node without a vote. Voters sign every block."""
+"""Ticks between two signatures of a node without a vote (a learner): 5 s at 50 ms a tick.
+
+A voter normally signs every block. After a pause it signs the voter changes and the newest block.
+"""
 
 CERTIFICATE_WANTED_TICKS = 20
 """Ticks between two requests for a missing certificate."""
@@ -278,7 +281,7 @@ class Replica:
             case Forward():
                 self._intake.receive(sender, message.records)
             case ForwardRefused():
-                pass  # what is waiting is sent again anyway, at its own pace
+                pass  # this node sends waiting records again anyway
             case Cosignatures():
                 self._memory.signed(sender)
                 self._cosigning.received(sender, message.checkpoints)
@@ -611,7 +614,7 @@ class Replica:
 
     @property
     def _may_sign(self) -> bool:
-        """True if this node's signatures on blocks are as good as anybody's.
+        """True if this node may sign blocks. It needs good standing and the whole history.
 
         Without the older blocks it does not know every nonce that was used.
         """

@@ -3,8 +3,8 @@
 A node that was away or cut off for long knows only the voters of that time. If all of them have
 been replaced, none of them answers, and the node lets in nobody whom it does not know. Then it asks
 nodes that its ledger does not name: those in `[peers]`, and those that the node in whose place it
-came knew last. Blocks prove themselves by the voters that the node knows, whoever sends them
-(DESIGN, "Peers and keys"). They lead it to today's voters, whom it then asks like any other.
+came knew last. The node trusts no sender: it checks the blocks against the voters that it knows.
+The blocks lead it to today's voters, whom it then asks like any other.
 """
 
 import asyncio

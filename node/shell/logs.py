@@ -41,7 +41,7 @@ class LineLimit:
         self._minutes: dict[bytes, tuple[float, int]] = {}
 
     def left_out(self, peer: bytes, *, now_s: float) -> int | None:
-        """Count a peer's line. Returns how many were dropped just before it; None: drop it too."""
+        """Count a peer's line. Returns how many were dropped before it, or None to drop it too."""
         began_s, lines = self._minutes.get(peer, (now_s, 0))
         left_out = 0
         if now_s - began_s >= 60:

@@ -23,7 +23,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram, disable_cre
 from consensus.messages import PROTOCOL_VERSION
 from consensus.types import LogBroken
 from contracts.consortium import node
-from contracts.machine import Candidate, Tip, candidate, parse_tip
+from contracts.machine import Tip, candidate, parse_tip
 from contracts.state import View
 from ledger import store_keys
 from ledger.bounded import Recent
@@ -95,6 +95,7 @@ class Events:
         self._risen: dict[bool, asyncio.Event] = {}
         self._next_barrier = 1
         self.stopping = False
+        self.on_request: list[Callable[[int, int], None]] = []
 
     async def outcomes(
         self, record_ids: Sequence[bytes], *, certified: bool, timeout_s: float | None
@@ -161,6 +162,11 @@ class Events:
         if height > self.certified_height and (self._uncertified or True in self._risen):
             self._on_wait()
         self._wake(certified=False)
+
+    def requested(self, first: int, last: int) -> None:
+        """Tell each of `on_request` that the durable blocks first … last may request a grant."""
+        for hear in self.on_request:
+            hear(first, last)
 
     def certified(self, height: int) -> None:
         """Report that blocks up to `height` are certified."""
@@ -545,20 +551,14 @@ class Node:
         return f"this node's key is spent ({self.standing.value}): {self._spent_detail}"
 
     async def submit(
-        self,
-        raw: bytes,
-        *,
-        wait: Wait,
-        timeout_s: float | None,
-        known: Candidate | None = None,
+        self, raw: bytes, *, wait: Wait, timeout_s: float | None
     ) -> ports.Accepted | ports.Rejected | Unknown:
         """Bring this node's own record to the ledger and wait for its outcome.
 
         timeout_s: None to wait until the ledger has the record, has refused it, or can accept it no
         more, however long an outage lasts. Then the outcome is Unknown only if the node stops.
-        known: `raw` as a candidate, if it has been parsed.
         """
-        parsed = known or candidate(raw)
+        parsed = candidate(raw)
         if parsed.record is None:
             return Rejected("malformed-record", parsed.fault)
         [outcome] = await self.submit_all([parsed.record], wait=wait, timeout_s=timeout_s)
@@ -681,6 +681,8 @@ class Node:
                 self.events.settled(effect.record_id, effect.outcome)
             case ports.Executed():
                 self.events.executed(effect.last)
+                if self.replica.chain.requested_height >= effect.first:
+                    self.events.requested(effect.first, effect.last)
             case ports.Certified():
                 self.events.certified(effect.height)
             case ports.BarrierReady():

@@ -1,4 +1,4 @@
-"""The files and functions that one record, or one exchange, passes through on three nodes.
+"""The files and functions that one record, one exchange and one proof pass through on three nodes.
 
     PYTHONPATH=tests python -m bench.paths [LIST]
 
@@ -61,7 +61,7 @@ class Tracer:
 
 
 def traced(tracer: Tracer, url: str, folder: Path) -> dict[str, Seen]:
-    """Return the functions for a record and an exchange, after a first one of each."""
+    """Return the functions for a record, an exchange and a proof, after a first one of each."""
     with httpx2.Client(base_url=url, trust_env=False, timeout=60) as client:
 
         def ask(method: str, path: str, role: str = "app", **more: Any) -> Any:
@@ -96,8 +96,11 @@ def traced(tracer: Tracer, url: str, folder: Path) -> dict[str, Seen]:
             asked = {"grant_id": grant["grant_id"], "purpose": PURPOSE, "case": "1", "query": query}
             ask("POST", "/v1/exchanges", json=asked)
 
+        def proof() -> None:
+            ask("GET", f"/v1/records/{grant['grant_id']}/proof")
+
         found = {}
-        for act in (record, exchange):
+        for act in (record, exchange, proof):
             act()
             looks, tries = [], []
             for _ in range(TRIES):

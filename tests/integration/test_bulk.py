@@ -3,7 +3,7 @@
 import asyncio
 import json
 import shutil
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from hashlib import sha256
@@ -20,7 +20,7 @@ from founding import found_here
 from cli.demo.cluster import Cluster, free_ports
 from cli.xroad import Half, half_of, imported, records
 from contracts.grants import Grant, GrantDecision, grant
-from ledger.records import parse_record
+from ledger.records import Record
 from node.config import load_config
 from node.exchange import bulk
 from node.exchange.bulk import BATCH_ITEMS, FLYING_MAX
@@ -165,17 +165,17 @@ def test_a_stream_can_be_sent_again_to_another_node_of_the_department(
             ]
             grant_id = await _sample([one, desk])
             first, second = (Sides(each, desk, grant_id) for each in (one, other))
-            submit = one.node.submit
+            submit_all = one.node.submit_all
 
-            async def losing(raw: bytes, **options: Any) -> Any:
-                if b"exchange.receipts" not in raw:
-                    return await submit(raw, **options)
-                header = parse_record(raw).header
+            async def losing(records: Sequence[Record], **options: Any) -> Any:
+                [header] = [record.header for record in records]
+                if header.kind != "exchange.receipts":
+                    return await submit_all(records, **options)
                 assert header.valid_until_ms - header.created_ms == bulk.VALID_MS
-                return Unknown(bytes(32))
+                return [Unknown(bytes(32))]
 
             with monkeypatch.context() as patched:
-                patched.setattr(one.node, "submit", losing)
+                patched.setattr(one.node, "submit_all", losing)
                 answer = await first.send("receipts", lines(first.entries(range(3))))
                 assert answer["status"] == 504
             for sides, count, known in ((second, 5, 0), (first, 8, 5), (second, 9, 8)):
@@ -355,16 +355,16 @@ def test_a_stream_that_was_cut_off_within_a_batch_is_resumed_without_repeat(
     count = (FLYING_MAX + 1) * SMALL + 7
 
     async def first(sides: Sides) -> None:
-        submit = sides.provider.node.submit
+        submit_all = sides.provider.node.submit_all
         in_second = bytes.fromhex(token("exchange", SMALL))
 
-        async def forgetful(raw: bytes, **options: Any) -> Any:
-            outcome = await submit(raw, **options)
+        async def forgetful(records: Sequence[Record], **options: Any) -> Any:
+            [outcome] = await submit_all(records, **options)
             assert isinstance(outcome, ports.Accepted)
-            return Unknown(bytes(32)) if in_second in raw else outcome
+            return [Unknown(bytes(32)) if in_second in records[0].to_bytes() else outcome]
 
         with monkeypatch.context() as patched:
-            patched.setattr(sides.provider.node, "submit", forgetful)
+            patched.setattr(sides.provider.node, "submit_all", forgetful)
             answer = await sides.send("receipts", lines(sides.entries(range(count))))
         assert answer["status"] == 504
         # What was under way beside the lost one has landed, and nothing was sent after it.

@@ -114,3 +114,48 @@ def test_a_list_that_waits_too_long_for_others_is_not_blamed_on_the_source(tmp_p
             assert await pair.refused(LONG_LIST) == "busy"
 
     run(tmp_path, scene, prepare=lambda folder: limit(folder, source_timeout_ms=100))
+
+
+def test_a_source_that_hangs_is_blamed_also_by_the_queries_that_wait_for_it(tmp_path: Path) -> None:
+    async def scene(pair: Pair) -> None:
+        preparer, go_on = pair.provider.provider._preparer, threading.Event()
+        read = preparer._read
+        errors = pair.provider.node.measures.source_errors.labels("residents")
+
+        def hanging(*given: Any) -> Any:
+            go_on.wait()
+            return read(*given)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(preparer, "_read", hanging)
+            try:
+                codes = await asyncio.gather(*(pair.refused(ONE) for _ in range(THREADS_MAX)))
+            finally:
+                go_on.set()
+        assert codes == ["source-unavailable"] * THREADS_MAX
+        assert errors._value.get() == THREADS_MAX
+        (await pair.exchange(ONE)).close()
+        with held(pair.provider):
+            assert await pair.refused(LONG_LIST) == "busy", "the source has answered since"
+
+    run(tmp_path, scene, prepare=lambda folder: limit(folder, source_timeout_ms=500))
+
+
+def test_a_query_that_begins_late_is_not_blamed_on_the_source(tmp_path: Path) -> None:
+    async def scene(pair: Pair) -> None:
+        preparer, go_on = pair.provider.provider._preparer, threading.Event()
+        read = preparer._read
+
+        def begun_late(*given: Any) -> Any:
+            given[1].began_s += 60
+            go_on.wait()
+            return read(*given)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(preparer, "_read", begun_late)
+            try:
+                assert await pair.refused(ONE) == "busy"
+            finally:
+                go_on.set()
+
+    run(tmp_path, scene, prepare=lambda folder: limit(folder, source_timeout_ms=100))

@@ -146,9 +146,9 @@ def test_wrong_requests_name_their_fields(cluster: Cluster) -> None:
         problem(ask(node, "POST", "/v1/datasets", **sent), "body-too-large")
     for body, why in (
         (b'{"name": "a", "fields": [{"name": "b", "name": "c"}]}', "'name' twice"),
-        (b'{"name": "\xff"}', "no UTF-8"),
+        (b'{"name": "\xff"}', "not UTF-8"),
         (b'{"name": ' + b"1" * 5_000 + b"}", "too many digits"),
-        (b"[" * 50_000, "nested too deeply"),
+        (b"[" * 1_000_000, "nested too deeply"),
     ):
         answer = ask(node, "POST", "/v1/datasets", content=body, headers=AS_JSON.copy())
         assert why in problem(answer, "invalid-request")["detail"]

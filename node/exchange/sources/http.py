@@ -310,7 +310,7 @@ class HttpSource(Source):
             yield from islice(self._pages(first, budget), rows)
 
     def _sent(self, condition: Condition) -> list[tuple[str, str]]:
-        """Return the parameters for a condition; none if the upstream might find too few rows.
+        """Return the parameters for a condition, unless the upstream might find too few rows.
 
         The upstream may write the integer 7 as "007" and true as 1. It may write texts, decimals
         and times differently, sort texts in another order, and read signs in them as its own.
@@ -666,7 +666,7 @@ class HttpSource(Source):
         if self._habits.rows_at_once <= count and has_conditions:
             more = self._address([*names, ("limit", str(count + 1))])
             try:
-                self._get(more, replace(budget))  # what it sends is no part of the answer
+                self._get(more, replace(budget))  # these rows are no part of the answer
             except _TooLong as error:
                 self._note(_begun(error.body, self._paging.rows, count + 1))
             except (SourceMisbehaved, SourceUnavailable):  # it may want a condition
@@ -836,7 +836,7 @@ def _no_number(_: str) -> None:
 
 
 def _guessed(values: Iterable[object], notations: Notations) -> FieldType | None:
-    """Return the type that all values of a field fit; None if they are nested or all empty."""
+    """Return the type that all values of a field fit, or None if they are nested or empty."""
     found = [value for value in values if value is not None]
     kinds: tuple[FieldType, ...] = ("integer", "decimal")
     if any(isinstance(value, bool) for value in found):

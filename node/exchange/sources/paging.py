@@ -431,7 +431,7 @@ def _says_end(name: str, value: Any) -> bool:
 
 
 def _meant(value: Any) -> Any:
-    """Return a value, as a boolean if its text means one; None for all that mean nothing."""
+    """Return a value, as a boolean if its text means one. Returns None if it means nothing."""
     if isinstance(value, list):
         return value or None
     text = str(value).strip().lower()

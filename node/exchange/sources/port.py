@@ -101,7 +101,7 @@ class Rows:
 
 @dataclass(frozen=True, slots=True)
 class Notations:
-    """The configured notations of a source's numbers and dates; None if not configured."""
+    """The notations of a source's numbers and dates. Each is None unless it is configured."""
 
     numbers: Notation | None = None
     dates: Notation | None = None

@@ -284,7 +284,7 @@ def _named(
     *,
     deadline_s: float,
 ) -> str | None:
-    """Name a row by its primary key; None if the table has none or it cannot be read.
+    """Name a row by its primary key. Returns None if there is no readable key.
 
     names: of the row's columns. If the key is not among them, `read` gives the same rows with it.
     deadline_s: of the query, by the monotonic clock. It may be exceeded by NAMING_S.

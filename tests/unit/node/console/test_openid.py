@@ -53,7 +53,11 @@ class Portal(OpenIdClient):
         return self.request(address, f"state={state}&code=code", cookie)
 
 
-def test_false_codes_from_one_address_hold_up_nobody_at_another() -> None:
+def test_false_codes_from_one_address_hold_up_nobody_at_another(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("node.console.openid.CALLS_MAX", 1)  # only one thread has a certain order
+
     async def scene() -> None:
         portal = Portal()
         false = [await portal.back("crowd") for _ in range(50)]
@@ -62,7 +66,7 @@ def test_false_codes_from_one_address_hold_up_nobody_at_another() -> None:
             for each in false:
                 group.create_task(portal.returned(each))
             group.create_task(portal.begin(portal.request("neighbour"), ""))
-        assert portal.done.index("description") < 10
+        assert portal.done.index("description") == 2
         assert len(portal.done) == 51
 
     asyncio.run(scene())

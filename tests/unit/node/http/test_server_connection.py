@@ -9,7 +9,7 @@ import node_loop
 import pytest
 import uvicorn
 from starlette.requests import ClientDisconnect
-from test_joined import Connection, hello
+from test_server_joined import Connection, hello
 from uvicorn.server import ServerState
 
 from node.http.edge import Turns

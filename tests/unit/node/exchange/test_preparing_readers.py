@@ -55,14 +55,23 @@ def test_a_read_that_nobody_waits_for_is_carried_out_all_the_same() -> None:
     asyncio.run(scene())
 
 
-def test_a_consumer_with_slow_queries_holds_up_itself_alone() -> None:
+def test_a_consumer_waits_for_its_turn_and_not_for_all_slow_queries_of_another() -> None:
     async def scene() -> None:
-        readers, released = Readers(), threading.Event()
-        slow = [read(readers, lambda: released.wait(30)) for _ in range(3 * THREADS_MAX)]
-        assert await read(readers, lambda: "honest", consumer="other") == "honest"
-        assert not any(each.done() for each in slow)
+        readers, begun, ends = Readers(), threading.Semaphore(0), threading.Semaphore(0)
+
+        def slowly() -> bool:
+            begun.release()
+            return ends.acquire(timeout=30)
+
+        slow = [read(readers, slowly) for _ in range(3 * THREADS_MAX)]
+        for _ in range(THREADS_MAX // 2):
+            assert await asyncio.to_thread(begun.acquire, timeout=30)
+        honest = read(readers, lambda: "honest", consumer="other")
+        ends.release(2)  # the other consumer was in line first
+        assert await asyncio.wait_for(honest, 20) == "honest"
+        assert sum(each.done() for each in slow) <= 2
         late = read(readers, lambda: "late", timeout_s=-1)
-        released.set()
+        ends.release(len(slow))
         assert all(await asyncio.gather(*slow))
         with pytest.raises(TimeoutError):
             await late

@@ -19,7 +19,7 @@ from node.exchange.consumer import Consumer, Received
 from node.exchange.spool import Spool, chunks_of
 from node.http import edge, exchanges
 from node.http.app import make_app
-from node.http.edge import PART_BYTES, Edge
+from node.http.edge import PART_BYTES, DirectRoute, Edge
 from node.http.harvest import HERE, parts_of
 from node.http.models import ExchangeResult
 from node.http.tokens import Tokens
@@ -143,7 +143,8 @@ def test_rows_are_freed_while_their_app_reads_the_answer(
         assert await client.first_part() == 200
         assert [each() for each in made] == [None]
 
-    monkeypatch.setattr(edge, "exchange", exchange)
+    [route] = [each for each in exchanges.router.routes if isinstance(each, DirectRoute)]
+    monkeypatch.setattr(route, "endpoint", exchange)
     play(scene, tmp_path)
 
 
