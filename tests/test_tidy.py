@@ -155,6 +155,27 @@ def test_no_two_files_of_tests_outside_packages_share_a_name() -> None:
         assert other is path, f"{named(path)} and {named(other)}: pytest imports only one of them"
 
 
+WHOLE_PACKAGE = {
+    "consensus/test_driver.py",
+    "contracts/test_golden.py",
+    "contracts/test_month.py",
+    "ledger/test_vectors.py",
+}
+"""Unit tests that are about a whole package."""
+
+
+def test_unit_tests_mirror_the_tree() -> None:
+    """The tests of `node/http/edge.py` are `tests/unit/node/http/test_edge[_topic].py`."""
+    unit = ROOT / "tests" / "unit"
+    astray = set()
+    for path in unit.glob("*/**/test_*.py"):
+        place = path.relative_to(unit)
+        modules = [each.stem.strip("_") for each in (ROOT / place.parent).iterdir()]
+        if not any(f"{path.stem}_".startswith(f"test_{module}_") for module in modules):
+            astray.add(str(place))
+    assert astray == WHOLE_PACKAGE
+
+
 def test_a_class_name_stands_for_one_class() -> None:
     """`client/` is a distribution of its own, which names what it shares with nobody itself."""
     seen: dict[str, Path] = {}

@@ -9,7 +9,7 @@ WORDS_MAX = 25_000
 
 
 def test_all_documents_together_have_a_limit(project: Path) -> None:
-    pages = [*project.glob("*.md"), *(project / "docs").rglob("*.md")]
-    texts = (page.read_text("utf-8") for page in pages if page.name != "CHANGELOG.md")
+    patterns = ("*.md", "client/*.md", "docker/**/*.md", "docs/**/*.md", "examples/**/*.md")
+    texts = (page.read_text("utf-8") for each in patterns for page in project.glob(each))
     words = sum(len(PART.sub("", text).split()) for text in texts)
     assert 0 < words <= WORDS_MAX

@@ -321,8 +321,8 @@ def test_a_source_that_fails_is_a_finding(store: Memory, genesis: GenesisFile) -
 def test_every_finding_is_provoked_by_some_case() -> None:
     provoked = {code for _, codes in CASES.values() for code in codes}
     provoked |= {"genesis-invalid", "ledger-shorter", "ledger-forked", "store-unreadable"}
-    provoked |= {"voter-change-uncertified"}  # in test_voter_changes
-    provoked |= {"ledger-continued"}  # in test_verifying
+    provoked |= {"voter-change-uncertified"}  # in test_verify_voter_changes
+    provoked |= {"ledger-continued"}  # in test_audit_verify
     assert set(FINDINGS) == provoked
 
 
