@@ -238,11 +238,14 @@ LARGE_MAX = 32
 LARGE_BYTES_PER_S = 16 * 1024 * 1024
 """Larger bodies: how many a node holds at a time, and how many bytes it parses in a second."""
 
-JSON_TYPE = re.compile(r"application/([^/;]*\+)?json *(;.*)?", re.IGNORECASE)
+JSON_TYPE = re.compile(r"application/([^/;]*\+)?json[ \t]*(;.*)?", re.IGNORECASE)
 """Content types of a JSON body (RFC 8259 §11, RFC 6839 §3.1)."""
 
 JSON_VALUES_MAX = 100_000
-"""Limit of the values in a body, counted by its commas: JSON takes time by value, not by byte."""
+"""Limit of the values in a body, counted by commas and by brackets. Each value takes time."""
+
+JSON_DEPTH_MAX = 32
+"""Limit of the nesting in a body, because later steps read it recursively."""
 
 REFUSAL_S = 1.0
 """Delay before a token hears that it has taken its share. A client that repeats at once would
@@ -375,20 +378,25 @@ async def _body(request: Request) -> object:
     try:
         return _parse_json(raw)
     except json.JSONDecodeError as error:
-        fault = {"loc": ("body", error.pos), "msg": "JSON decode error"}
+        fault = {"type": "json_invalid", "loc": ("body", error.pos), "ctx": {"error": error.msg}}
         raise RequestValidationError([fault]) from None
 
 
 def _parse_json(raw: bytes) -> object:
     """Parse a body of JSON. Raises JSONDecodeError if it is malformed.
 
-    Raises Problem if it has too many values, or an object that names a member twice. Parsers keep
-    only the last of these (RFC 8259 §4). Then an answer would not be what its request seems to say.
+    Raises Problem if it has too many values or levels, or an object that names a member twice.
+    Parsers keep only the last of these (RFC 8259 §4). Then an answer would not be what its request
+    seems to say.
     """
-    if raw.count(b",") >= JSON_VALUES_MAX:
+    brackets = raw.count(b"[") + raw.count(b"{")
+    if max(brackets, raw.count(b",")) >= JSON_VALUES_MAX:
         raise Problem("body-too-large", f"a body of JSON has at most {JSON_VALUES_MAX} values")
     try:
-        return json.loads(raw, object_pairs_hook=_members)
+        value = json.loads(raw, object_pairs_hook=_members)
+        if brackets > JSON_DEPTH_MAX and _is_deep(value):
+            raise RecursionError
+        return value
     except json.JSONDecodeError:
         raise
     except UnicodeDecodeError:
@@ -397,6 +405,19 @@ def _parse_json(raw: bytes) -> object:
         raise Problem("invalid-request", "the body is nested too deeply") from None
     except ValueError:
         raise Problem("invalid-request", "a number in the body has too many digits") from None
+
+
+def _is_deep(value: object) -> bool:
+    """Return True if a value lies within more than JSON_DEPTH_MAX arrays and objects."""
+    level = [value]
+    for _ in range(JSON_DEPTH_MAX + 1):
+        holders = (
+            each.values() if isinstance(each, dict) else each
+            for each in level
+            if isinstance(each, dict | list)
+        )
+        level = [inner for each in holders for inner in each]
+    return bool(level)
 
 
 def _members(pairs: list[tuple[str, object]]) -> dict[str, object]:
@@ -590,7 +611,7 @@ class Edge:
             return
         limit = self._service.node.config.http.body_bytes_max
         announced = _header(scope, b"content-length") or b"0"
-        if not announced.isdigit() or int(announced) > limit:
+        if not announced.isdigit() or len(announced) > 20 or int(announced) > limit:
             raise _too_large(limit)
         with ExitStack() as places:
             sender = holder(service.author.department, token.name)

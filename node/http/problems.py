@@ -272,6 +272,9 @@ async def answer_problem(_: Request, error: Exception) -> JSONResponse:
     return error.response()
 
 
+_IN_ADDRESS = (("dry_run",), ("timeout_ms",), ("wait",))
+"""Query parameters that people put into a body."""
+
 _NO_JSON = "send Content-Type: application/json"
 """The fault of a body that is still bytes when its model checks it."""
 
@@ -312,6 +315,10 @@ def _fault(fault: Mapping[str, Any]) -> str:
     """Describe a field's fault for a person."""
     if isinstance(fault.get("input"), bytes):
         return _NO_JSON
+    if fault.get("type") == "json_invalid":
+        return f"the JSON is malformed after this many characters: {fault['ctx']['error']}"
+    if fault.get("type") == "extra_forbidden" and fault["loc"][1:] in _IN_ADDRESS:
+        return f"it belongs in the address, as ?{fault['loc'][1]}="
     spelling = SPELLINGS.get(fault.get("ctx", {}).get("pattern", ""))
     return fault["msg"] if spelling is None else f"Value should be {spelling}"
 

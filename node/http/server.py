@@ -70,7 +70,7 @@ BODY_BYTES_PER_S_MIN = 1_024
 """Slowest rate of a body. Each byte extends its deadline accordingly, up to `BODY_S` ahead."""
 
 HEAD_BYTES_MAX = 64 * 1024
-"""Limit of a request's line and headers."""
+"""Limit of a request's line and headers, and of its trailers (RFC 9112 §7.1.2)."""
 
 PIPELINED_MAX = 16
 """Limit of the requests on one connection that wait for earlier answers."""
@@ -81,8 +81,9 @@ class AppConnection(JoinedProtocol):
 
     _phase: the awaited part of a request, or "answer" while this node works. _due_s: the phase's
     deadline by the loop's clock, None without one. _stuck_s: the deadline of a client that does not
-    read. _head_bytes: received of an unfinished head. _ended: whether a request ended in the bytes
-    that are parsed now. _answered: the request that is answered now, or was the last.
+    read. _head_bytes: received of an unfinished head, or since the last part of a body. _advanced:
+    whether the bytes that are parsed now end a head or a request, or hold a part of a body.
+    _answered: the request that is answered now, or was the last.
     """
 
     def __init__(
@@ -94,7 +95,7 @@ class AppConnection(JoinedProtocol):
         self._due_s: float | None = self.loop.time() + HEAD_S
         self._stuck_s: float | None = None
         self._head_bytes = 0
-        self._ended = False
+        self._advanced = False
         self._answered: RequestResponseCycle | None = None
         self.timeout_keep_alive = int(2 * IDLE_S)  # Uvicorn's own limit, which must not come first
         self._fault = Problem("malformed-request", "the bytes are no HTTP request")
@@ -116,15 +117,15 @@ class AppConnection(JoinedProtocol):
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        """Parse bytes that have arrived, and limit the head."""
+        """Parse bytes that have arrived, and limit the head and the trailers."""
         self._unset_keepalive_if_required()
-        self._ended = False
+        self._advanced = False
         try:
             self._parse(data)
         except httptools.HttpParserError:
             self._refuse(self._fault)
             return
-        if self._phase == "head" and not self._ended:
+        if self._phase != "answer" and not self._advanced:
             self._head_bytes += len(data)
             if self._head_bytes > HEAD_BYTES_MAX:
                 self._refuse(_head_too_large())
@@ -156,6 +157,11 @@ class AppConnection(JoinedProtocol):
         if self._phase == "answer":
             self._await("head", HEAD_S)
 
+    def on_header(self, name: bytes, value: bytes) -> None:
+        """Take a header. Drop a trailer: Uvicorn would add it to the headers (RFC 9110 §6.5.1)."""
+        if self._phase != "body":
+            super().on_header(name, value)
+
     def on_headers_complete(self) -> None:
         """Check a request's complete head. Raises ValueError, which ends the connection.
 
@@ -171,7 +177,7 @@ class AppConnection(JoinedProtocol):
             detail = f"more than {PIPELINED_MAX} requests wait for the answer to the one before"
             self._fault = Problem("malformed-request", detail)
             raise ValueError(self._fault.detail)
-        self._head_bytes = 0
+        self._head_bytes, self._advanced = 0, True
         self._await("body", BODY_S)
         super().on_headers_complete()
         if not self.pipeline:
@@ -180,6 +186,7 @@ class AppConnection(JoinedProtocol):
     def on_body(self, body: bytes) -> None:
         """Take a part of a body and extend its deadline, unless the request is already answered."""
         super().on_body(body)
+        self._head_bytes, self._advanced = 0, True
         if self._due_s is not None and not self.cycle.response_complete:
             bought_s = self._due_s + len(body) / BODY_BYTES_PER_S_MIN
             self._due_s = min(bought_s, self.loop.time() + BODY_S)
@@ -188,7 +195,7 @@ class AppConnection(JoinedProtocol):
         """Note that a request is complete."""
         if self.parser.should_upgrade():
             return
-        self._ended = True
+        self._head_bytes, self._advanced = 0, True
         super().on_message_complete()
         if self.cycle.response_complete:
             self._await("head", IDLE_S)

@@ -148,7 +148,8 @@ def test_wrong_requests_name_their_fields(cluster: Cluster) -> None:
         (b'{"name": "a", "fields": [{"name": "b", "name": "c"}]}', "'name' twice"),
         (b'{"name": "\xff"}', "not UTF-8"),
         (b'{"name": ' + b"1" * 5_000 + b"}", "too many digits"),
-        (b"[" * 1_000_000, "nested too deeply"),
+        (b"[" * 33 + b"1" + b"]" * 33, "nested too deeply"),
+        (b"[" * 50_000 + b"]" * 50_000, "nested too deeply"),
     ):
         answer = ask(node, "POST", "/v1/datasets", content=body, headers=AS_JSON.copy())
         assert why in problem(answer, "invalid-request")["detail"]

@@ -70,7 +70,7 @@ def answer(
     [
         (200, {}),
         (200, {"query": "dry_run=true&timeout_ms=100", "idempotency_key": "a key"}),
-        (200, {"content_type": "Application/JSON; charset=utf-8"}),
+        (200, {"content_type": "Application/JSON\t; charset=utf-8"}),
         (200, {"content_type": "application/merge-patch+json"}),
         (403, {"role": "auditor"}),
         (422, {"query": "timeout_ms=99"}),
@@ -91,3 +91,14 @@ def test_a_direct_route_answers_as_a_usual_one(status: int, asked: dict[str, Any
     direct = answer("/direct", **asked)
     assert direct == answer("/usual", **asked)
     assert direct[0] == status
+
+
+@pytest.mark.parametrize(
+    ("body", "said"),
+    [
+        (b'{"case": ', "body.9: the JSON is malformed after this many characters"),
+        (WANTED | {"dry_run": True}, "body.dry_run: it belongs in the address, as ?dry_run="),
+    ],
+)
+def test_a_usual_mistake_in_a_body_is_explained(body: Any, said: str) -> None:
+    assert said in answer("/direct", body=body)[2]["detail"]

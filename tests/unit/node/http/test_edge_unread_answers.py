@@ -39,6 +39,7 @@ class Client:
         self._body = body
         path, _, query = path.partition("?")
         headers = [(b"content-type", b"application/json")] if body else []
+        self.headers = headers
         if token:
             headers.append((b"authorization", f"Bearer {token}".encode()))
         scope = {
@@ -145,6 +146,15 @@ def test_rows_are_freed_while_their_app_reads_the_answer(
 
     [route] = [each for each in exchanges.router.routes if isinstance(each, DirectRoute)]
     monkeypatch.setattr(route, "endpoint", exchange)
+    play(scene, tmp_path)
+
+
+def test_a_length_of_thousands_of_digits_is_refused(tmp_path: Path) -> None:
+    async def scene(bench: Bench) -> None:
+        client = bench.ask("/v1/exchanges", bench.secrets[0], ASKED)
+        client.headers.append((b"content-length", b"0" * 5_000 + b"%d" % len(ASKED)))
+        assert await client.first_part() == 413
+
     play(scene, tmp_path)
 
 

@@ -330,3 +330,39 @@ def test_an_idle_connection_is_ended_by_our_limit_alone() -> None:
         assert client.connection.timeout_keep_alive > IDLE_S
 
     play(scene)
+
+
+@pytest.mark.parametrize("app", [hello, deaf], ids=["answered", "unanswered"])
+@pytest.mark.parametrize("more", ["a: b\r\n", "aaaaaa"], ids=["lines", "one line"])
+def test_trailers_without_end_are_refused(app: Any, more: str) -> None:
+    async def scene(client: Client) -> None:
+        await client.say(CHUNKED + "0\r\n")
+        half = more * (HEAD_BYTES_MAX // 2 // len(more))
+        for _ in range(2):
+            await client.say(half)
+        assert not client.transport.is_closing()
+        await client.say(half)
+        assert client.transport.is_closing()
+
+    play(scene, app)
+
+
+def test_a_trailer_is_no_header_and_a_long_body_is_no_trailer() -> None:
+    heard: list[Any] = []
+
+    async def app(scope: Any, receive: Any, send: Any) -> None:
+        while (await receive()).get("more_body"):
+            pass
+        heard.append(scope["headers"])
+        await hello(scope, receive, send)
+
+    async def scene(client: Client) -> None:
+        await client.say(CHUNKED)
+        for _ in range(3):
+            await client.say(f"{HEAD_BYTES_MAX:x}\r\n")
+            await client.say("a" * HEAD_BYTES_MAX + "\r\n")
+        await client.say("0\r\nAuthorization: Bearer hidden\r\n\r\n")
+        await client.say(GET)
+        assert heard == [[(b"host", b"x"), (b"transfer-encoding", b"chunked")], [(b"host", b"x")]]
+
+    play(scene, app)
