@@ -1,7 +1,7 @@
 """A task that decides requests by the department's own policies, as soon as they are on the ledger.
 
-It reads only the blocks that request or amend a grant, so exchanges cost it nothing. At the start
-it reads the grants of each dataset with a policy, in small steps. If a policy permits or forbids a
+It wakes only when a block requests or amends a grant, so exchanges cost it nothing. At the start it
+reads the grants of each dataset with a policy, in small steps. If a policy permits or forbids a
 request, the node submits a signed record that cites it. If not, the request waits for a steward.
 
 No policy approves a renewal with limits, nor a second grant with limits on the same dataset.
@@ -44,7 +44,7 @@ AGAIN_S = 10.0
 """Pause before a decision is tried again that the ledger could not take, in seconds."""
 
 NO_POLICY_S = 0.1
-"""Seconds between two checks for a first policy. Without one, there is nothing to decide."""
+"""Pause before the next look for a first policy, or for a replaced one, in seconds."""
 
 DECIDING_MAX = 100
 """Limit of the decisions under way."""
@@ -167,31 +167,33 @@ class Approver:
         return found
 
     async def _until_decided(self, grant_id: bytes) -> None:
-        while not await self._decide(grant_id):
-            await asyncio.sleep(AGAIN_S)
+        while (pause_s := await self._decide(grant_id)) is not None:
+            await asyncio.sleep(pause_s)
 
-    async def _decide(self, grant_id: bytes) -> bool:
-        """Decide a request if a policy can. Returns False if the ledger could not take that now."""
+    async def _decide(self, grant_id: bytes) -> float | None:
+        """Decide a request if a policy can. Returns the seconds until another try, or None."""
         question = self._question(grant_id)
         if question is None:
-            return True
+            return None
         text = self.document(question.document)
         if len(text) <= INLINE_CHARACTERS:
             body = _decision(question, text)
         else:
             body = await asyncio.to_thread(_decision, question, text)
         if body is None:
-            return True
+            return None
         kind = "grant.permit" if isinstance(body, GrantPermit) else "grant.forbid"
         record = self._author.build(Draft(kind, body, ACTOR))
         outcome = await self._node.submit(record.to_bytes(), wait="committed", timeout_s=None)
         if isinstance(outcome, Unknown) or (
             isinstance(outcome, Rejected) and outcome.code in ("busy", "expired")
         ):
-            return False
+            return AGAIN_S
+        if isinstance(outcome, Rejected) and outcome.code == "other-policy":
+            return NO_POLICY_S  # a steward has just replaced the policy
         self.decided += 1
         log.info("decided by policy", kind=kind, grant=grant_id.hex()[:16], outcome=str(outcome))
-        return True
+        return None
 
     def _question(self, grant_id: bytes) -> _Question | None:
         """Return the question that a policy in force has to decide, or None."""

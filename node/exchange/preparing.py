@@ -153,10 +153,10 @@ class Reserved:
 # time instead of 0.92 s. A slow source delays the reads behind it for at most twice LATE_S, because
 # another thread joins then. These threads only read, so sources never delay the node's own writes.
 #
-# A consumer holds at most half of the threads, and so does a source. So a source that hangs delays
-# no read of another one. Consumers of one source take turns: a consumer waits for its turn,
-# and not for all slow queries of another one. Short queries have threads of their own, so that a
-# person does not wait for an app's long lists.
+# A consumer holds at most half of the threads, and so does a source. So a source that hangs leaves
+# threads for other consumers of other sources. Consumers of one source take turns, so none waits
+# for all slow queries of another. Short queries have threads of their own, so that a person does
+# not wait for an app's long lists.
 
 THREADS_MAX = 8
 """Limit of the threads of one `Readers`. The exchanges in flight limit the waiting reads."""
@@ -426,7 +426,7 @@ class Preparer:
         self._spool = spool
         self._limits = node.config.limits
         self._short, self._long = Readers(), Readers()
-        self._silent: set[str] = set()  # datasets whose source did not answer its latest read
+        self._silent: set[str] = set()  # datasets whose latest read failed or took too long
 
     async def prepare(self, asked: ExchangeRequest, known: Grant) -> Prepared:
         """Read the data of an admissible request. Raises Denied, RpcError."""
@@ -565,6 +565,7 @@ class Preparer:
         try:
             cut = self._read(asked, reading, people, result)
         except (QueryRefused, SourceMisbehaved) as error:
+            self._silent.discard(offered.offer.name)
             if reading.named and not isinstance(error, SourceBroken):
                 self._tag(known, key, reading, people)
             raise

@@ -163,3 +163,31 @@ def test_the_policy_engine_reads_no_block_of_an_exchange(
         assert read and height not in read
 
     run(tmp_path, scene)
+
+
+def test_a_policy_that_is_replaced_during_a_decision_is_followed_by_the_new_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scene(provider: Service, consumer: Service, plain: bytes) -> None:
+        async def publish(text: str) -> None:
+            body = PolicyPublish("residents")
+            await _put(provider, "policy.publish", body, None, document=text.encode())
+
+        submit, replaced = provider.node.submit, []
+
+        async def too_late(raw: bytes, **how: Any) -> Accepted | Rejected | Unknown:
+            if b"grant.forbid" in raw and not replaced:
+                replaced.append(raw)
+                await publish("permit(principal, action, resource);")
+            return await submit(raw, **how)
+
+        await publish("forbid(principal, action, resource);")
+        monkeypatch.setattr(provider.node, "submit", too_late)
+        known = grant(provider.node.view(), plain)
+        assert known is not None
+        decided = await settled(
+            provider, await _put(consumer, "grant.request", known.request, None)
+        )
+        assert replaced and decided.status == "approved"
+
+    run(tmp_path, scene)
