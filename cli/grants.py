@@ -7,8 +7,17 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from cli.client import connect, names_of, node_options
-from cli.show import JsonOption, MomentType, console, emit_json, explain_counts, fields, table
+from cli.client import Client, connect, names_of, node_options
+from cli.show import (
+    Failure,
+    JsonOption,
+    MomentType,
+    console,
+    emit_json,
+    explain_counts,
+    fields,
+    table,
+)
 from cli.writing import Writer, writes
 from contracts.refusals import moment
 
@@ -99,9 +108,22 @@ def _write(writer: Writer, path: str, body: Any, grant_id: str | None = None) ->
         console.print(f"less than requested: {', '.join(_less(value))}", markup=False)
     if turn is not None:
         console.print(f"next: {_turn(turn)}: concordat {COMMANDS[turn['action']]} {short}")
+        if grant_id is None and _has_policy(writer.client, value):
+            console.print(
+                f"The dataset's policy may have decided by now: concordat grant show {short}\n"
+                "It approves no second grant with limits. A steward decides that one."
+            )
     elif value["lets_through"]:
         get = f"concordat exchange get {short} --purpose {value['purpose']} --case CASE"
         console.print(f"next: {value['consumer']} gets data: {get} --where FIELD=VALUE")
+
+
+def _has_policy(client: Client, value: dict[str, Any]) -> bool:
+    try:
+        client.request("GET", f"/v1/policies/{value['provider']}/{value['dataset']}")
+    except Failure:
+        return False
+    return True
 
 
 def _less(value: dict[str, Any]) -> list[str]:

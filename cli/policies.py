@@ -30,7 +30,15 @@ def policy_show(dataset_name: str, url: str, token: str | None) -> None:
 @node_options
 @JsonOption
 def policy_try(dataset: str, file: BinaryIO, url: str, token: str | None, as_json: bool) -> None:
-    """Show how the policy in FILE would have decided past requests for DATASET."""
+    """Show how the policy in FILE would have decided past requests for DATASET.
+
+    A steward decides a renewal with limits and a second grant with limits, even if the policy
+    permits them. This policy approves requests for at most 100 rows:
+
+    \b
+    permit(principal, action, resource)
+    when { context.rows_max > 0 && context.rows_max <= 100 };
+    """
     items = connect(url, token).post(f"/v1/policies/{dataset}/try", _body(file))
     if as_json:
         emit_json(items)

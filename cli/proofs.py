@@ -146,6 +146,8 @@ prove.help = inspect.cleandoc(prove.help or "").format(
 def _values(source: Readable, shape: Sequence[str], texts: Sequence[str]) -> Iterator[str | bytes]:
     """Parse the arguments of a kind of proof, by their names in `KINDS`. Raises Failure."""
     for name, text in zip(shape, texts, strict=True):
+        if name == "EXCHANGE_ID" and len(text) < 64:
+            raise Failure(f"{text} is no whole id of an exchange", "Give all of its 64 digits.")
         if name.endswith("_ID"):
             yield _id(source, text, what="grant" if name == "GRANT_ID" else "record")
         elif name == "PUBLISHER/DATASET":

@@ -12,9 +12,8 @@ department's, and that the contracts accepted a record. `concordat audit verify`
 the whole ledger.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import singledispatch
 from itertools import pairwise
 from typing import Any, NoReturn
 
@@ -131,7 +130,7 @@ def _check(proof: Proof, trust: Trust) -> Proved:
     found = trust.certified(proof.certificate, proof.block)
     certificate = found.certificate
     certified = _Certified(certificate.checkpoint, found.header, trust.ledger_ids)
-    words, facts = _statement(proof.statement, certified)
+    words, facts = _CHECKS[type(proof.statement)](proof.statement, certified)
     return Proved(
         ledger_id=genesis.ledger_id,
         fingerprint=genesis.fingerprint,
@@ -221,13 +220,6 @@ Shown = tuple[tuple[str, ...], dict[str, Any]]
 """A proved statement in sentences, and as JSON values."""
 
 
-@singledispatch
-def _statement(statement: object, certified: _Certified) -> Shown:
-    """Check a statement with the function below that takes its class. Raises LedgerError."""
-    raise ProofRefused("statement", "this version cannot check its kind")
-
-
-@_statement.register
 def _record(statement: RecordStatement, certified: _Certified) -> Shown:
     return _record_in(certified.checkpoint, statement.record, certified.ledger_ids)
 
@@ -275,7 +267,6 @@ def _record_in(checkpoint: Checkpoint, part: RecordPart, ledger_ids: Sequence[by
     ), facts
 
 
-@_statement.register
 def _receipt(statement: ReceiptStatement, certified: _Certified) -> Shown:
     record = certified.record(statement.record)
     lines = receipt_lines(record)
@@ -322,7 +313,6 @@ def receipt_lines(record: Record) -> tuple[ReceiptLine, ...]:
     return RECEIPTS_BODY.decode(bytes(record.header.body)).lines
 
 
-@_statement.register
 def _grant(statement: GrantStatement, certified: _Certified) -> Shown:
     value = certified.grant(bytes.fromhex(statement.grant_id), statement.state)
     words, facts = _described(value)
@@ -351,7 +341,7 @@ def _described(value: Grant) -> Shown:
             f"{each.reason}."
             for each in value.also_suspended
         ),
-        f"Until then {value.exchanges} exchanges, {value.rows} rows, "
+        f"Until then {value.exchanges} exchanges, up to {value.rows} rows and "
         f"{value.size_bytes} bytes; "
         f"{value.acknowledged} acknowledged, {value.voided} voided, {value.denied} denied.",
     ), facts
@@ -361,7 +351,6 @@ def _term(term: str, words: str) -> str:
     return f"{term} ({words})" if words else term
 
 
-@_statement.register
 def _absence(statement: AbsenceStatement, certified: _Certified) -> Shown:
     consumer, publisher, name = statement.consumer, statement.publisher, statement.dataset
     if certified.state(department_key(consumer), statement.consumer_state) is None:
@@ -402,7 +391,6 @@ def _obstacle(certified: _Certified, value: Grant) -> str:
     return refusal.code
 
 
-@_statement.register
 def _receipts(statement: ReceiptsStatement, certified: _Certified) -> Shown:
     grant_id = bytes.fromhex(statement.grant_id)
     value = certified.grant(grant_id, statement.state)
@@ -445,17 +433,16 @@ def _receipts(statement: ReceiptsStatement, certified: _Certified) -> Shown:
     }
     return (
         f"These are all receipts under grant {statement.grant_id}: {exchanges} exchanges in "
-        f"{len(found)} records, {rows} rows, {size_bytes} bytes.",
+        f"{len(found)} records, up to {rows} rows and {size_bytes} bytes.",
         f"{value.consumer} read {value.request.provider}/{value.request.dataset} under it; "
         f"{value.voided} of the exchanges are voided, {value.acknowledged} acknowledged.",
         *(
-            f"Record {record.record_id.hex()}: {line.count} exchanges, {line.rows} rows."
+            f"Record {record.record_id.hex()}: {line.count} exchanges, up to {line.rows} rows."
             for record, line in found
         ),
     ), facts
 
 
-@_statement.register
 def _grants(statement: GrantsStatement, certified: _Certified) -> Shown:
     publisher, name = statement.publisher, statement.dataset
     if certified.state(dataset_key(publisher, name), statement.offered) is None:
@@ -474,13 +461,12 @@ def _grants(statement: GrantsStatement, certified: _Certified) -> Shown:
         f"These are all {len(found)} grants on {publisher}/{name}, whatever became of them.",
         *(
             f"Grant {value.grant_id.hex()} of {value.consumer} is {value.status}: "
-            f"{value.exchanges} exchanges, {value.rows} rows."
+            f"{value.exchanges} exchanges, up to {value.rows} rows."
             for value in found
         ),
     ), facts
 
 
-@_statement.register
 def _datasets(statement: DatasetsStatement, certified: _Certified) -> Shown:
     department = statement.department
     if certified.state(department_key(department), statement.member) is None:
@@ -521,7 +507,6 @@ def _datasets(statement: DatasetsStatement, certified: _Certified) -> Shown:
     ), facts
 
 
-@_statement.register
 def _timeline(statement: TimelineStatement, certified: _Certified) -> Shown:
     grant_id = bytes.fromhex(statement.grant_id)
     value = certified.grant(grant_id, statement.state)
@@ -541,7 +526,6 @@ def _timeline(statement: TimelineStatement, certified: _Certified) -> Shown:
     ), facts
 
 
-@_statement.register
 def _emergencies(statement: EmergenciesStatement, certified: _Certified) -> Shown:
     head = certified.head(emergencies_list(), statement.head)
     if not rebuilds(head, [bytes.fromhex(entry.grant_id) for entry in statement.grants]):
@@ -554,13 +538,12 @@ def _emergencies(statement: EmergenciesStatement, certified: _Certified) -> Show
         *(
             f"Grant {value.grant_id.hex()} of {value.consumer} on {value.request.provider}/"
             f"{value.request.dataset}, declared {moment(value.requested.time_ms)}, is "
-            f"{value.status}: {value.exchanges} exchanges, {value.rows} rows."
+            f"{value.status}: {value.exchanges} exchanges, up to {value.rows} rows."
             for value in found
         ),
     ), {"grants": [_described(value)[1] for value in found]}
 
 
-@_statement.register
 def _indexes(statement: IndexesStatement, certified: _Certified) -> Shown:
     head = certified.head(INDEXES_LIST, statement.head)
     if not rebuilds(head, [entry.provider.encode("ascii") for entry in statement.indexes]):
@@ -595,7 +578,6 @@ def _indexes(statement: IndexesStatement, certified: _Certified) -> Shown:
     return (f"{count} departments have published indexes of uses.", *words), {"indexes": facts}
 
 
-@_statement.register
 def _left_out(statement: LeftOutStatement, certified: _Certified) -> Shown:
     _, facts = _receipt(statement.receipt, certified)
     record, receipt = parse_leaf(statement.receipt.record.leaf), parse_item(statement.receipt.item)
@@ -634,3 +616,19 @@ def _line_of(grant_id: bytes, lines: Sequence[ReceiptLine]) -> tuple[int, Receip
 
 def _incomplete(why: str) -> NoReturn:
     raise ProofRefused("receipts", why)
+
+
+_CHECKS: dict[type, Callable[[Any, _Certified], Shown]] = {
+    RecordStatement: _record,
+    ReceiptStatement: _receipt,
+    GrantStatement: _grant,
+    AbsenceStatement: _absence,
+    ReceiptsStatement: _receipts,
+    GrantsStatement: _grants,
+    DatasetsStatement: _datasets,
+    TimelineStatement: _timeline,
+    EmergenciesStatement: _emergencies,
+    IndexesStatement: _indexes,
+    LeftOutStatement: _left_out,
+}
+"""The function that checks each kind of statement. It raises LedgerError."""

@@ -1,4 +1,4 @@
-"""A command that is given twice with one `--idempotency-key` writes once."""
+"""Commands that write: each writes once under one `--idempotency-key`, and says what is next."""
 
 import json
 from collections.abc import Callable
@@ -58,3 +58,16 @@ def test_a_request_for_a_later_time_is_no_first_try_of_one_for_now(node: Develop
         client.request_grant(later, key="later")
         with pytest.raises(Problem, match="stands for another request"):
             client.request_grant(wanted, key="later")
+
+
+@pytest.mark.slow
+def test_a_request_that_waits_says_why_the_policy_may_not_decide_it(node: Developing) -> None:
+    at = ("--url", node.url, "--token", "cct_dev-service-desk-steward")
+
+    def request(*asked: str) -> str:
+        return " ".join(run(program("concordat", "grant", "request", *asked, *at)).split())
+
+    few = ("registry/residents", *ASKED, "--rows-max", "100")
+    request(*few)
+    assert "It approves no second grant with limits" in request(*few)
+    assert "policy" not in request(*COMPANIES)

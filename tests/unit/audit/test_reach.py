@@ -247,22 +247,27 @@ def test_the_graph_has_each_grant_once_in_every_format(sharing: Sharing, tmp_pat
     assert read.number_of_edges() == graph.number_of_edges()
 
 
-def test_the_picture_counts_what_went_from_whom_to_whom(sharing: Sharing) -> None:
+@pytest.mark.parametrize(("rows_max", "row"), [(60, "dataset"), (1, "provider")])
+def test_the_picture_counts_what_went_from_whom_to_whom(
+    sharing: Sharing, rows_max: int, row: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("audit.drawing.DATASETS_MAX", rows_max)
     picture = draw(sharing, title="<Sharing> & more", note="of a test")
     assert picture == draw(sharing, title="<Sharing> & more", note="of a test")
     root = ElementTree.fromstring(picture)
     told = [element.text or "" for element in root.iter("{http://www.w3.org/2000/svg}title")]
     pairs: dict[tuple[str, str], list[str]] = {}
     for grant_id, grant in sharing.grants.items():
-        pairs.setdefault((grant["provider"], grant["consumer"]), []).append(grant_id)
+        pairs.setdefault((grant[row], grant["consumer"]), []).append(grant_id)
     for (provider, consumer), ids in pairs.items():
         standing = sum(sharing.stands(each) for each in ids)
         exchanges = sum(sharing.grants[each]["exchanges"] for each in ids)
         said = f"{len(ids)} grants, {standing} in force, {exchanges} exchanges"
-        assert f"{provider} to {consumer}: {said}" in told
+        purposes = ", ".join(sorted({sharing.grants[each]["purpose"] for each in ids}))
+        assert f"{provider} to {consumer}: {said}, for {purposes}" in told
     assert len(told) == len(pairs) + 1
     words = [element.text or "" for element in root.iter("{http://www.w3.org/2000/svg}text")]
-    assert {"<Sharing> & more", "civil-affairs", "45"} <= set(words)
+    assert {"<Sharing> & more", "45", *(name for pair in pairs for name in pair)} <= set(words)
     counts = {0: "0", 999: "999", 1_240: "1.2k", 48_900: "48k", 3_100_000: "3.1M"}
     assert {count: _short(count) for count in counts} == counts
 
