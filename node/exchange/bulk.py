@@ -16,6 +16,7 @@ again in parts, so that one bad entry delays no other.
 import asyncio
 import contextlib
 import time
+from collections import Counter
 from collections.abc import AsyncIterator, Sequence, Set
 from dataclasses import dataclass, field
 from operator import attrgetter
@@ -121,17 +122,28 @@ class RefusedInStream:
 
 @dataclass(slots=True)
 class Outcome:
-    """The outcome of a stream. known: entries that were on the ledger before."""
+    """The outcome of a stream.
+
+    known: entries that were on the ledger before, or repeat an earlier entry of the stream.
+    repeats: how often each entry that is under way was repeated, by its place.
+    """
 
     received: int = 0
     accepted: int = 0
     known: int = 0
     refused: int = 0
     shown: list[RefusedInStream] = field(default_factory=list)
+    repeats: Counter[int] = field(default_factory=Counter)
+
+    def accept(self, entries: Sequence[StreamEntry]) -> None:
+        """Count entries that the ledger has taken."""
+        self.accepted += len(entries)
+        if self.repeats:
+            self.known += sum(self.repeats.pop(each.place, 0) for each in entries)
 
     def refuse(self, place: int, code: str, detail: str) -> None:
-        """Count a refused entry and, up to a limit, name it."""
-        self.refused += 1
+        """Count a refused entry with its repeats and, up to a limit, name it."""
+        self.refused += 1 + self.repeats.pop(place, 0)
         if len(self.shown) < REFUSED_SHOWN_MAX:
             self.shown.append(RefusedInStream(place, code, detail))
 
@@ -280,7 +292,9 @@ class Bulk:
                 continue
             else:
                 return part[at:]
-            if same:
+            if same and waiting is not None:
+                outcome.repeats[waiting.place] += 1
+            elif same:
                 outcome.known += 1
             else:
                 detail = "the exchange is known with another one"
@@ -327,7 +341,7 @@ class Bulk:
                 {each.item.exchange_id: leaf for each, leaf in zip(entries, leaves, strict=True)},
             )
             if isinstance(answer, ports.Accepted):
-                outcome.accepted += len(entries)
+                outcome.accept(entries)
                 return
             rejected = answer
         parts = _by_grant(entries)

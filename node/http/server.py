@@ -5,7 +5,7 @@ import contextlib
 import socket
 import ssl
 from collections.abc import Callable, Iterator
-from typing import Any, Literal
+from typing import Any, Literal, NoReturn
 
 import anyio.to_thread
 import httptools
@@ -72,6 +72,16 @@ BODY_BYTES_PER_S_MIN = 1_024
 HEAD_BYTES_MAX = 64 * 1024
 """Limit of a request's line and headers, and of its trailers (RFC 9112 §7.1.2)."""
 
+HEADERS_MAX = 100
+"""Limit of a request's headers. A tiny one takes thirty times its size in memory."""
+
+SMALL_PARTS_MAX = 4_096
+PART_BYTES_MIN = 64
+"""Limit of the parts of a body beyond one for each PART_BYTES_MIN bytes: each part takes time.
+
+Once the request is answered, every part counts.
+"""
+
 PIPELINED_MAX = 16
 """Limit of the requests on one connection that wait for earlier answers."""
 
@@ -83,7 +93,7 @@ class AppConnection(JoinedProtocol):
     deadline by the loop's clock, None without one. _stuck_s: the deadline of a client that does not
     read. _head_bytes: received of an unfinished head, or since the last part of a body. _advanced:
     whether the bytes that are parsed now end a head or a request, or hold a part of a body.
-    _answered: the request that is answered now, or was the last.
+    _parts_left: see SMALL_PARTS_MAX. _answered: the request that is answered now, or was the last.
     """
 
     def __init__(
@@ -95,6 +105,7 @@ class AppConnection(JoinedProtocol):
         self._due_s: float | None = self.loop.time() + HEAD_S
         self._stuck_s: float | None = None
         self._head_bytes = 0
+        self._parts_left = SMALL_PARTS_MAX
         self._advanced = False
         self._answered: RequestResponseCycle | None = None
         self.timeout_keep_alive = int(2 * IDLE_S)  # Uvicorn's own limit, which must not come first
@@ -158,9 +169,15 @@ class AppConnection(JoinedProtocol):
             self._await("head", HEAD_S)
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Take a header. Drop a trailer: Uvicorn would add it to the headers (RFC 9110 §6.5.1)."""
-        if self._phase != "body":
-            super().on_header(name, value)
+        """Take a header. Raises ValueError beyond HEADERS_MAX, which ends the connection.
+
+        Drops a trailer, which Uvicorn would add to the headers (RFC 9110 §6.5.1).
+        """
+        if self._phase == "body":
+            return
+        if len(self.headers) >= HEADERS_MAX:
+            self._fail(Problem("head-too-large", f"a request has at most {HEADERS_MAX} headers"))
+        super().on_header(name, value.rstrip(b" \t"))
 
     def on_headers_complete(self) -> None:
         """Check a request's complete head. Raises ValueError, which ends the connection.
@@ -171,12 +188,11 @@ class AppConnection(JoinedProtocol):
             return
         size = len(self.url) + sum(len(name) + len(value) for name, value in self.headers)
         if size > HEAD_BYTES_MAX:
-            self._fault = _head_too_large()
-            raise ValueError(self._fault.detail)
+            self._fail(_head_too_large())
         if len(self.pipeline) >= PIPELINED_MAX:
             detail = f"more than {PIPELINED_MAX} requests wait for the answer to the one before"
-            self._fault = Problem("malformed-request", detail)
-            raise ValueError(self._fault.detail)
+            self._fail(Problem("malformed-request", detail))
+        self._parts_left = SMALL_PARTS_MAX
         self._head_bytes, self._advanced = 0, True
         self._await("body", BODY_S)
         super().on_headers_complete()
@@ -184,10 +200,19 @@ class AppConnection(JoinedProtocol):
             self._answered = self.cycle
 
     def on_body(self, body: bytes) -> None:
-        """Take a part of a body and extend its deadline, unless the request is already answered."""
-        super().on_body(body)
+        """Take a part of a body and extend its deadline, unless the request is already answered.
+
+        Raises ValueError beyond SMALL_PARTS_MAX, which ends the connection.
+        """
         self._head_bytes, self._advanced = 0, True
-        if self._due_s is not None and not self.cycle.response_complete:
+        is_wanted = not self.cycle.response_complete
+        earned = len(body) // PART_BYTES_MIN if is_wanted else 0
+        self._parts_left = min(self._parts_left - 1 + earned, SMALL_PARTS_MAX)
+        if self._parts_left < 0:
+            detail = f"too many chunks of the body have fewer than {PART_BYTES_MIN} bytes"
+            self._fail(Problem("malformed-request", detail))
+        super().on_body(body)
+        if self._due_s is not None and is_wanted:
             bought_s = self._due_s + len(body) / BODY_BYTES_PER_S_MIN
             self._due_s = min(bought_s, self.loop.time() + BODY_S)
 
@@ -247,6 +272,11 @@ class AppConnection(JoinedProtocol):
         else:
             detail = f"the {self._phase} of the request did not come in time"
             self._refuse(Problem("request-timeout", detail))
+
+    def _fail(self, problem: Problem) -> NoReturn:
+        """Stop the parser from one of its callbacks. `data_received` then answers the problem."""
+        self._fault = problem
+        raise ValueError(problem.detail)
 
     def _await(self, phase: Literal["head", "body"], patience_s: float) -> None:
         self._phase, self._due_s = phase, self.loop.time() + patience_s

@@ -55,6 +55,7 @@ FILE = b'--x\r\nContent-Disposition: form-data; name="a"; filename="b"\r\n\r\nc\
     [
         (MULTIPART, b"no boundary"),
         (f"{MULTIPART}; boundary=x", FILE),
+        (f"{MULTIPART}; boundary=x; charset=undefined", FILE.replace(b'; filename="b"', b"")),
         (FORM, b"a=1&" * 5_000),
     ],
 )

@@ -478,3 +478,13 @@ def monitored(side: str, message: str, **changes: Any) -> dict[str, Any]:
     sizes = {"requestMimeSize": 10, "responseMimeSize": 20}
     said = {"securityServerType": side, "messageId": message, "succeeded": True}
     return parties | times | sizes | said | changes
+
+
+def test_an_entry_that_repeats_a_refused_one_is_not_called_known(tmp_path: Path) -> None:
+    async def scene(sides: Sides) -> None:
+        [good, bad] = sides.entries(range(2))
+        bad["grant_id"] = token("grant", 0)
+        answer = await sides.send("receipts", lines([good, bad, bad, good, bad]))
+        assert counts(answer) == (5, 1, 1, 3)
+
+    run(tmp_path, scene)

@@ -19,8 +19,11 @@ from node.http.server import (
     BODY_S,
     HEAD_BYTES_MAX,
     HEAD_S,
+    HEADERS_MAX,
     IDLE_S,
+    PART_BYTES_MIN,
     PIPELINED_MAX,
+    SMALL_PARTS_MAX,
     AppConnection,
 )
 from node.shell.accepting import Places
@@ -362,7 +365,35 @@ def test_a_trailer_is_no_header_and_a_long_body_is_no_trailer() -> None:
             await client.say(f"{HEAD_BYTES_MAX:x}\r\n")
             await client.say("a" * HEAD_BYTES_MAX + "\r\n")
         await client.say("0\r\nAuthorization: Bearer hidden\r\n\r\n")
-        await client.say(GET)
+        await client.say("GET / HTTP/1.1\r\nHost: x \t\r\n\r\n")
         assert heard == [[(b"host", b"x"), (b"transfer-encoding", b"chunked")], [(b"host", b"x")]]
+
+    play(scene, app)
+
+
+@pytest.mark.parametrize(("count", "status"), [(HEADERS_MAX, b"200"), (HEADERS_MAX + 1, b"431")])
+def test_a_request_has_few_headers(count: int, status: bytes) -> None:
+    async def scene(client: Client) -> None:
+        await client.say("GET / HTTP/1.1\r\n" + "a:\r\n" * count + "\r\n")
+        assert client.answers.split()[1] == status
+
+    play(scene)
+
+
+@pytest.mark.parametrize(
+    ("app", "size", "is_ended"),
+    [(deaf, PART_BYTES_MIN, False), (deaf, PART_BYTES_MIN - 1, True), (hello, 1_000, True)],
+    ids=["wanted", "tiny", "answered"],
+)
+def test_chunks_without_end_have_to_be_worth_their_time(
+    app: Any, size: int, is_ended: bool
+) -> None:
+    async def scene(client: Client) -> None:
+        chunk = f"{size:x}\r\n{'a' * size}\r\n"
+        await client.say(CHUNKED)
+        await client.say(chunk * SMALL_PARTS_MAX)
+        assert not client.transport.is_closing()
+        await client.say(chunk)
+        assert client.transport.is_closing() == is_ended
 
     play(scene, app)
