@@ -127,7 +127,7 @@ class PeerLine:
     of the problem reported last, so that each is reported once. version: the protocol version in
     use with the peer, 0 before they first met. pinged_ms: this node's time when it sent the next
     ping to be answered, at the latest; None if none waits. unanswered: number of pings without an
-    answer yet.
+    answer yet. has_dialled: set if the peer has dialled this node since this node last dialled it.
     """
 
     def __init__(self, peer: Peer, limits: PeerLimits) -> None:
@@ -143,6 +143,7 @@ class PeerLine:
         self.version = 0
         self.pinged_ms: int | None = None
         self.unanswered = 0
+        self.has_dialled = asyncio.Event()
         self._limits = limits
 
     @property
@@ -572,11 +573,17 @@ class PeerNetwork:
             self._on_problem(code, f"{line.peer.address}: {detail}", line.peer.node_id)
 
     async def _dial_for_ever(self, line: PeerLine) -> None:
+        """Keep a connection to a peer, with back-off.
+
+        A peer that dials this node ends the back-off. So it is ready up to 2 s sooner after its
+        start. The shortest pause always stays.
+        """
         shortest, longest = self._limits.redial_s
         pause = shortest
         clock = asyncio.get_running_loop().time
         seen_s = clock()
         while True:
+            line.has_dialled.clear()
             try:
                 reader, writer = await self._dial(line, "messages")
             except (*_UNREACHABLE, Malformed) as error:
@@ -590,7 +597,10 @@ class PeerNetwork:
                 pause, line.told = shortest, ("", "")
                 await self._speak(line, reader, writer)
                 seen_s = clock()
-            await asyncio.sleep(pause * random.uniform(0.5, 1.0))  # noqa: S311 - jitter
+            await asyncio.sleep(_jittered(shortest))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_jittered(pause - shortest)):
+                    await line.has_dialled.wait()
             pause = min(longest, pause * 2)
 
     async def _speak(
@@ -753,6 +763,7 @@ class PeerNetwork:
             return
         if sender in self._lines:
             self._lines[sender].route.told = hello.address
+            self._lines[sender].has_dialled.set()
         answer = msgspec.structs.replace(self._hello(hello.purpose), ledger_id=hello.ledger_id)
         writer.write(frame_of(FrameType.HELLO, answer))
         await writer.drain()
@@ -831,6 +842,10 @@ class PeerNetwork:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
+
+
+def _jittered(seconds: float) -> float:
+    return seconds * random.uniform(0.5, 1.0)  # noqa: S311 - no secret
 
 
 # Questions to an address whose keys are not known, for answers that prove themselves.

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from loopback import (
+    QUICK,
     make_node,
     meet,
     node_id,
@@ -86,6 +87,27 @@ async def test_nodes_may_start_in_any_order_and_a_restarted_one_is_found_again()
             while a.network.connected:
                 await asyncio.sleep(0)
         assert a.heard.connected == [b.id] * 3
+
+
+@on_the_products_loop
+async def test_a_node_that_comes_back_ends_the_back_off_of_its_peer(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    backs_off = asyncio.Event()
+
+    def for_ever(seconds: float) -> float:
+        if seconds <= QUICK.redial_s[0]:
+            return seconds
+        backs_off.set()
+        return 3_600.0
+
+    monkeypatch.setattr("node.peers.network._jittered", for_ever)
+    a, b = nodes_of("a", "b")
+    async with running(a):
+        await backs_off.wait()
+        async with running(b):
+            await a.heard.until(lambda: a.heard.connected == [b.id])
+            assert a.network.send(b.id, b"welcome back")
 
 
 @on_the_products_loop
