@@ -571,14 +571,22 @@ class Leading:
     # Peers.
 
     def reconnected(self, peer: NodeId) -> None:
-        """Probe the peer anew, or repeat its offer, because messages to it may be lost."""
+        """Probe the peer anew, or repeat its offer, because messages to it may be lost.
+
+        A peer that has just started may drop the probe. So the probe carries no large entry, for
+        whose answer the leader would wait for seconds (QUIET_BYTES).
+        """
         if peer not in self.peers:
             return
-        self.peers[peer].lost()
-        if self.peers[peer].flow is Flow.SNAPSHOT:
+        progress = self.peers[peer]
+        progress.lost()
+        if progress.flow is Flow.SNAPSHOT:
             self._outbox.send(peer, self._replicator.offer(peer))
-        else:
-            self._feed(peer, asks=True)
+            return
+        is_held = self._log.compacted.index < progress.next <= self._log.last
+        if is_held and len(self._log.get(progress.next).entry.data) > PROBE_BYTES:
+            progress.sent(last_index=progress.next - 1, size_bytes=0)  # this fills the window
+        self._feed(peer, asks=True)
 
     def unreachable(self, peer: NodeId) -> None:
         """Probe the peer from the next heartbeat on, because messages to it are being lost."""

@@ -112,8 +112,8 @@ STORAGE = (
         ),
         (
             "consensus.leading:Leading.reconnected",
-            "if self.peers[peer].flow is Flow.SNAPSHOT:",
-            "if self.peers[peer].flow is Flow.SNAPSHOT:\n            return\n        if False:",
+            "if progress.flow is Flow.SNAPSHOT:",
+            "if progress.flow is Flow.SNAPSHOT:\n            return\n        if False:",
         ),
         temper="left behind",
     ),

@@ -21,7 +21,7 @@ from raft_cluster import (
 
 from consensus import Configuration, Flow, PeerProgress, ProposalRefused, Role, Settings
 from consensus import messages as m
-from consensus.leading import AGAIN_BYTES_MAX, QUIET_BYTES, QUIET_HEARTBEATS
+from consensus.leading import AGAIN_BYTES_MAX, PROBE_BYTES, QUIET_BYTES, QUIET_HEARTBEATS
 
 LONG = made(1, 1, 1, 1, 1, 1, 1, 1, 1)
 
@@ -146,6 +146,23 @@ def test_r23_a_caught_up_peer_in_probe_returns_to_replicate_with_the_next_heartb
     node.acknowledge(B, 1)
     assert progress.flow is Flow.REPLICATE
     assert node.hear(B, m.HeartbeatReply(1, 0)) == []
+
+
+@pytest.mark.parametrize("answer", [m.HeartbeatReply(1, 0), None], ids=["dropped", "answered"])
+@pytest.mark.parametrize("size", [PROBE_BYTES, 8 * QUIET_BYTES], ids=["small", "large"])
+def test_r23_a_peer_that_drops_its_first_probe_gets_a_large_entry_at_once(
+    size: int, answer: m.HeartbeatReply | None
+) -> None:
+    node = Node(A)
+    node.lead()
+    node.acknowledge(B, 1)
+    node.propose(bytes(size))
+    node.settle()
+    node.raft.reconnected(B)
+    [probe] = of(m.Append, node.settle(), B)
+    assert bool(probe.entries) == (size == PROBE_BYTES)
+    [again] = of(m.Append, node.hear(B, answer) if answer else node.acknowledge(B, 1), B)
+    assert [entry.index for entry in again.entries] == [2]
 
 
 def test_r23_a_probe_goes_once_a_heartbeat() -> None:
