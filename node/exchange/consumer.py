@@ -820,12 +820,15 @@ def _not_kept(error: Unavailable) -> ExchangeRefused:
     return ExchangeRefused("disk-unavailable", DISK_UNAVAILABLE)
 
 
+_QUERY_JSON = json.JSONEncoder(ensure_ascii=False, sort_keys=True)
+
+
 def query_bytes(query: dict[str, Any]) -> bytes:
     """Encode a query as it is sent. The provider refuses half a character in it.
 
     Raises QueryRefused beyond QUERY_BYTES_MAX.
     """
-    text = json.dumps(query, ensure_ascii=False, sort_keys=True)
+    text = _QUERY_JSON.encode(query)
     data = text.encode("utf-8", "surrogatepass")
     if len(data) > QUERY_BYTES_MAX:
         raise QueryRefused(f"{len(data)} bytes of JSON, at most {QUERY_BYTES_MAX} allowed")

@@ -11,7 +11,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Protocol, TypeVar
 
 from anyio import CapacityLimiter
@@ -238,7 +238,7 @@ LARGE_MAX = 32
 LARGE_BYTES_PER_S = 16 * 1024 * 1024
 """Larger bodies: how many a node holds at a time, and how many bytes it parses in a second."""
 
-JSON_TYPE = re.compile(r"application/([^/;]*\+)?json[ \t]*(;.*)?", re.IGNORECASE)
+JSON_TYPE = re.compile(rb"application/([^/;]*\+)?json[ \t]*(;.*)?", re.IGNORECASE)
 """Content types of a JSON body (RFC 8259 §11, RFC 6839 §3.1)."""
 
 JSON_VALUES_MAX = 100_000
@@ -324,8 +324,9 @@ class DirectRoute(APIRoute):
     """One of the busiest routes. It bypasses FastAPI, for speed.
 
     `Edge` passes every request of the route to `answer`. That reads the same declaration
-    from which FastAPI describes the route. The address has no parameters, each dependency is a
-    coroutine that takes only the request, and the function returns a model.
+    from which FastAPI describes the route. The address has no parameters. Query parameters and
+    headers have defaults. Each dependency is a coroutine that takes only the request. The function
+    returns a model.
     """
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
@@ -354,12 +355,13 @@ class DirectRoute(APIRoute):
         if declared.request_param_name is not None:
             values[declared.request_param_name] = request
         faults: list[Any] = []
-        if has_query:  # else the function's defaults hold
+        if has_query:  # without a query or a header, the function's defaults hold
             found, faults = request_params_to_args(declared.query_params, request.query_params)
             values |= found
-        found, more = request_params_to_args(declared.header_params, request.headers)
-        values |= found
-        faults += more
+        if any(name in self._header_names for name, _ in request.scope["headers"]):
+            found, more = request_params_to_args(declared.header_params, request.headers)
+            values |= found
+            faults += more
         for field in declared.body_params:
             values[field.name], more = field.validate(await _body(request), loc=("body",))
             faults += more
@@ -367,13 +369,28 @@ class DirectRoute(APIRoute):
             raise RequestValidationError(faults)
         return values
 
+    @cached_property
+    def _header_names(self) -> set[bytes]:
+        return {field.alias.lower().encode() for field in self.dependant.header_params}
+
+
+class _ReadRequest(Request):
+    """A request whose body has been read."""
+
+    def __init__(self, scope: Scope, raw: bytes) -> None:
+        super().__init__(scope)
+        self._raw = raw
+
+    async def body(self) -> bytes:
+        return self._raw
+
 
 async def _body(request: Request) -> object:
     """Return a request's JSON, or its bytes if it has another content type."""
     raw = await request.body()
     if not raw:
         return {}  # the model then names each missing member
-    if JSON_TYPE.fullmatch(request.headers.get("content-type", "")) is None:
+    if JSON_TYPE.fullmatch(_header(request.scope, b"content-type")) is None:
         return raw
     try:
         return _parse_json(raw)
@@ -393,7 +410,7 @@ def _parse_json(raw: bytes) -> object:
     if max(brackets, raw.count(b",")) >= JSON_VALUES_MAX:
         raise Problem("body-too-large", f"a body of JSON has at most {JSON_VALUES_MAX} values")
     try:
-        value = json.loads(raw, object_pairs_hook=_members)
+        value = _JSON.decode(raw.decode(json.detect_encoding(raw), "surrogatepass"))
         if brackets > JSON_DEPTH_MAX and _is_deep(value):
             raise RecursionError
         return value
@@ -428,6 +445,9 @@ def _members(pairs: list[tuple[str, object]]) -> dict[str, object]:
             raise Problem("invalid-request", f"an object in the body names {name[:100]!r} twice")
         members[name] = value
     return members
+
+
+_JSON = json.JSONDecoder(object_pairs_hook=_members)
 
 
 class Edge:
@@ -618,19 +638,18 @@ class Edge:
             raw = await self._body(receive, limit, sender, places)
             if raw is None:
                 return
-            receive = _again(raw, receive)
             if is_post and path == EXCHANGES and token.role in APP_ROLES:
                 with self._room(scope, EXCHANGE_BYTES):
                     pass
                 scope["state"]["room"] = partial(self._hold_room, places, sender)
             if is_post and path in self._direct:
-                response = await self._direct[path].answer(Request(scope, receive))
+                response = await self._direct[path].answer(_ReadRequest(scope, raw))
                 await response(scope, receive, send)
                 return
             if raw and b"json" in _header(scope, b"content-type").lower():
                 with suppress(json.JSONDecodeError):  # FastAPI says where the fault is
                     _parse_json(raw)
-            await self._app(scope, receive, send)
+            await self._app(scope, _again(raw, receive), send)
 
     async def _body(
         self, receive: Receive, limit: int, holder: str, places: ExitStack
