@@ -511,9 +511,16 @@ class Leading:
         self._since_heartbeat += 1
         if self._since_heartbeat >= self._settings.heartbeat_ticks:
             self._since_heartbeat = 0
-            self._heartbeat(self._configuration.voting)
+            self._heartbeat((*self._configuration.voting, *self._probed_learners()))
             self._tell_transferee()
         return True
+
+    def _probed_learners(self) -> list[NodeId]:
+        """Return the learners that get every heartbeat, because a lost probe waits for one."""
+        learners = self._configuration.learners if self._since_renewal else ()
+        return [
+            peer for peer in learners if peer in self.peers and self.peers[peer].flow is Flow.PROBE
+        ]
 
     def _heartbeat(self, members: Iterable[NodeId]) -> None:
         """Send heartbeats. Learners get one in an election timeout: they elect nobody."""

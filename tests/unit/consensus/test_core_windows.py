@@ -165,6 +165,14 @@ def test_r23_a_peer_that_drops_its_first_probe_gets_a_large_entry_at_once(
     assert [entry.index for entry in again.entries] == [2]
 
 
+def test_r23_a_learner_gets_every_heartbeat_only_while_it_is_probed() -> None:
+    node = Node(A, Configuration((A, B, C), (), (D,)))
+    node.lead()
+    assert len(of(m.Heartbeat, node.ticks(3), D)) == 3
+    node.acknowledge(D, 1)
+    assert of(m.Heartbeat, node.ticks(3), D) == []
+
+
 def test_r23_a_probe_goes_once_a_heartbeat() -> None:
     node = Node(A)
     first = of(m.Append, node.lead(), B)
