@@ -135,7 +135,7 @@ class PeerProgress:
         return self.flow is Flow.PROBE and not self.in_flight
 
     def sent(self, *, last_index: int, size_bytes: int) -> None:
-        """Record an append with entries that was sent."""
+        """Record an append that waits for an answer. Only a probe may have no entries."""
         self.quiet_heartbeats = 0
         if last_index <= self.reached:
             self.again_bytes += size_bytes
@@ -490,7 +490,10 @@ class Leading:
 
     def tick(self) -> bool:
         """Count one tick. Returns False if this node must stop leading."""
+        held = [peer for peer, each in self.peers.items() if each.again_bytes >= AGAIN_BYTES_MAX]
         self._replicator.tick()
+        for peer in held:
+            self._feed(peer)
         if self._settings.check_quorum and not is_quorum(
             self._configuration, self._replicator.active()
         ):
@@ -523,7 +526,7 @@ class Leading:
         ]
 
     def _heartbeat(self, members: Iterable[NodeId]) -> None:
-        """Send heartbeats. Learners get one in an election timeout: they elect nobody."""
+        """Send heartbeats. Learners elect nobody. Unless probed, they get one a timeout."""
         for peer in members:
             if peer != self._node_id:
                 commit = self._replicator.heartbeat_commit(peer)

@@ -285,7 +285,7 @@ class Bulk:
             exchange_id = entry.item.exchange_id
             waiting = batch.entries.get(exchange_id)
             if waiting is not None:
-                same = waiting.data == entry.data
+                same = waiting.data == entry.data and waiting.grant_id == entry.grant_id
             elif exchange_id in known:
                 same = known[exchange_id] == leaf_hash(entry.data)
             elif batch.add(entry):

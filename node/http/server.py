@@ -77,10 +77,7 @@ HEADERS_MAX = 100
 
 SMALL_PARTS_MAX = 4_096
 PART_BYTES_MIN = 64
-"""Limit of the parts of a body beyond one for each PART_BYTES_MIN bytes: each part takes time.
-
-Once the request is answered, every part counts.
-"""
+"""Limit of the parts of a body beyond one for each PART_BYTES_MIN bytes: each part takes time."""
 
 PIPELINED_MAX = 16
 """Limit of the requests on one connection that wait for earlier answers."""
@@ -205,14 +202,13 @@ class AppConnection(JoinedProtocol):
         Raises ValueError beyond SMALL_PARTS_MAX, which ends the connection.
         """
         self._head_bytes, self._advanced = 0, True
-        is_wanted = not self.cycle.response_complete
-        earned = len(body) // PART_BYTES_MIN if is_wanted else 0
+        earned = len(body) // PART_BYTES_MIN
         self._parts_left = min(self._parts_left - 1 + earned, SMALL_PARTS_MAX)
         if self._parts_left < 0:
             detail = f"too many chunks of the body have fewer than {PART_BYTES_MIN} bytes"
             self._fail(Problem("malformed-request", detail))
         super().on_body(body)
-        if self._due_s is not None and is_wanted:
+        if self._due_s is not None and not self.cycle.response_complete:
             bought_s = self._due_s + len(body) / BODY_BYTES_PER_S_MIN
             self._due_s = min(bought_s, self.loop.time() + BODY_S)
 
@@ -289,11 +285,14 @@ class AppConnection(JoinedProtocol):
         """Answer with a problem and close the connection.
 
         Sends no answer while an earlier request waits: the client would take it for that one's.
+        Sends no second answer to a request either.
         """
         if not self.transport.is_closing():
-            others_are_done = self.cycle is None or self.cycle.response_complete
-            is_next = self._phase == "body" and not self.pipeline
-            if others_are_done or (is_next and not self.cycle.response_started):
+            if self._phase == "body":
+                is_due = not self.pipeline and not self.cycle.response_started
+            else:
+                is_due = self.cycle is None or self.cycle.response_complete
+            if is_due:
                 self.transport.write(raw_answer(problem))
             self._close()
 

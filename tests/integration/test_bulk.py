@@ -486,5 +486,7 @@ def test_an_entry_that_repeats_a_refused_one_is_not_called_known(tmp_path: Path)
         bad["grant_id"] = token("grant", 0)
         answer = await sides.send("receipts", lines([good, bad, bad, good, bad]))
         assert counts(answer) == (5, 1, 1, 3)
+        answer = await sides.send("receipts", lines([bad, bad | {"grant_id": sides.grant_id}]))
+        assert {each["code"] for each in answer["refusals"]} == {"unknown-grant", "other-content"}
 
     run(tmp_path, scene)

@@ -165,6 +165,19 @@ def test_r23_a_peer_that_drops_its_first_probe_gets_a_large_entry_at_once(
     assert [entry.index for entry in again.entries] == [2]
 
 
+def test_r23_entries_that_are_sent_again_go_on_with_the_next_tick() -> None:
+    node = Node(A)
+    node.lead()
+    node.acknowledge(B, 1)
+    for _ in range(2):
+        node.propose(bytes(AGAIN_BYTES_MAX))
+        node.settle()
+    node.raft.reconnected(B)
+    node.settle()
+    for index, sent in ((2, node.acknowledge(B, 1)), (3, node.ticks(1))):
+        assert [entry.index for each in of(m.Append, sent, B) for entry in each.entries] == [index]
+
+
 def test_r23_a_learner_gets_every_heartbeat_only_while_it_is_probed() -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)))
     node.lead()

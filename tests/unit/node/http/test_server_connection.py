@@ -380,20 +380,16 @@ def test_a_request_has_few_headers(count: int, status: bytes) -> None:
     play(scene)
 
 
-@pytest.mark.parametrize(
-    ("app", "size", "is_ended"),
-    [(deaf, PART_BYTES_MIN, False), (deaf, PART_BYTES_MIN - 1, True), (hello, 1_000, True)],
-    ids=["wanted", "tiny", "answered"],
-)
-def test_chunks_without_end_have_to_be_worth_their_time(
-    app: Any, size: int, is_ended: bool
-) -> None:
+@pytest.mark.parametrize("app", [hello, deaf], ids=["answered", "unanswered"])
+@pytest.mark.parametrize("size", [PART_BYTES_MIN, PART_BYTES_MIN - 1])
+def test_chunks_without_end_have_to_be_worth_their_time(app: Any, size: int) -> None:
     async def scene(client: Client) -> None:
         chunk = f"{size:x}\r\n{'a' * size}\r\n"
         await client.say(CHUNKED)
         await client.say(chunk * SMALL_PARTS_MAX)
         assert not client.transport.is_closing()
         await client.say(chunk)
-        assert client.transport.is_closing() == is_ended
+        assert client.transport.is_closing() == (size < PART_BYTES_MIN)
+        assert client.answers.count(b"HTTP/1.1 ") <= 1
 
     play(scene, app)
