@@ -57,7 +57,10 @@ from node.shell.witness import Witness
 from node.shell.witnessed import Witnessed
 
 GARBAGE_ALLOCATIONS = 20_000
-"""Allocations, less releases, between two searches for cyclic garbage among young objects."""
+"""Allocations, less releases, between two searches for cyclic garbage among young objects.
+
+With the default of Python 3.11, the collector would stop the event loop 28 times as often.
+"""
 
 STOP_S = 30.0
 """Limit of the seconds for which a node that stops waits for its last records."""
