@@ -21,7 +21,7 @@ from audit.sources.opening import is_live, open_ledger
 from audit.sources.paths import ExistingFile
 from audit.sources.replayed import ReplayedSource
 from cli.client import Client, connect, names_of, short_name, target_options
-from cli.show import Failure, JsonOption, console, emit_json
+from cli.show import Failure, JsonOption, console, emit_json, explain_counts
 from contracts.refusals import moment
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, parse_genesis_file
@@ -341,6 +341,8 @@ def _show(file: Path, proved: Proved) -> None:
     )
     for line in lines:
         console.print(line, markup=False)
+    if any(" rows" in sentence for sentence in proved.words):
+        explain_counts(("rows",))
 
 
 def _as_json(file: Path, proved: Proved | Convicted | NodeWord) -> dict[str, Any]:

@@ -341,7 +341,7 @@ def _described(value: Grant) -> Shown:
             f"{each.reason}."
             for each in value.also_suspended
         ),
-        f"Until then {value.exchanges} exchanges, up to {value.rows} rows and "
+        f"Until then {value.exchanges} exchanges, {value.rows} rows, "
         f"{value.size_bytes} bytes; "
         f"{value.acknowledged} acknowledged, {value.voided} voided, {value.denied} denied.",
     ), facts
@@ -433,11 +433,11 @@ def _receipts(statement: ReceiptsStatement, certified: _Certified) -> Shown:
     }
     return (
         f"These are all receipts under grant {statement.grant_id}: {exchanges} exchanges in "
-        f"{len(found)} records, up to {rows} rows and {size_bytes} bytes.",
+        f"{len(found)} records, {rows} rows, {size_bytes} bytes.",
         f"{value.consumer} read {value.request.provider}/{value.request.dataset} under it; "
         f"{value.voided} of the exchanges are voided, {value.acknowledged} acknowledged.",
         *(
-            f"Record {record.record_id.hex()}: {line.count} exchanges, up to {line.rows} rows."
+            f"Record {record.record_id.hex()}: {line.count} exchanges, {line.rows} rows."
             for record, line in found
         ),
     ), facts
@@ -461,7 +461,7 @@ def _grants(statement: GrantsStatement, certified: _Certified) -> Shown:
         f"These are all {len(found)} grants on {publisher}/{name}, whatever became of them.",
         *(
             f"Grant {value.grant_id.hex()} of {value.consumer} is {value.status}: "
-            f"{value.exchanges} exchanges, up to {value.rows} rows."
+            f"{value.exchanges} exchanges, {value.rows} rows."
             for value in found
         ),
     ), facts
@@ -538,7 +538,7 @@ def _emergencies(statement: EmergenciesStatement, certified: _Certified) -> Show
         *(
             f"Grant {value.grant_id.hex()} of {value.consumer} on {value.request.provider}/"
             f"{value.request.dataset}, declared {moment(value.requested.time_ms)}, is "
-            f"{value.status}: {value.exchanges} exchanges, up to {value.rows} rows."
+            f"{value.status}: {value.exchanges} exchanges, {value.rows} rows."
             for value in found
         ),
     ), {"grants": [_described(value)[1] for value in found]}

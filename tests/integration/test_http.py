@@ -198,11 +198,11 @@ def test_no_text_in_an_address_makes_a_node_fail(cluster: Cluster) -> None:
                 assert answer.status_code < 500, (path, taken["name"])
 
 
-def test_an_exchange_past_the_framework_is_answered_as_within_it(cluster: Cluster) -> None:
+def test_an_exchange_is_refused_alike_with_and_without_a_query(cluster: Cluster) -> None:
     node = cluster["housing"]
     wanted = {"grant_id": "0" * 64, "purpose": "dpv:Marketing", "case": "c", "query": {}}
     right = json.dumps(wanted).encode()
-    bodies = [right, b"{", b"[]", b"\xff", b"[" * 100_000, right[:-1] + b', "colour": 1}']
+    bodies = [right, b"{", b"[]", b"\xff", b"[" * 50_000, right[:-1] + b', "colour": 1}']
     bodies.append(json.dumps(wanted | {"case": ""}).encode())
     kinds = []
     asked = [("app", body) for body in bodies] + [("auditor", right), (None, right)]

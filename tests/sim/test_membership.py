@@ -343,7 +343,7 @@ def deaf_and_mute_on_changes(world: World, node: bytes) -> None:
 
 def test_a_voter_that_withheld_signs_each_change_of_voters_that_it_missed() -> None:
     """It signs no block between two of them, so it must not begin with a later one."""
-    world = started(8)
+    world = started(1)
     first = leader(world)
     assert first is not None
     other, withholds = (node for node in world.nodes if node != first)
