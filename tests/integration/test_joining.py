@@ -56,8 +56,8 @@ async def _join(folder: Path) -> None:
         store = await joining.open_store(tourism, health.rpc.listen)
     # Nobody else runs now, so the older blocks cannot come.
     async with running(tourism, store) as new:
-        assert new.node.events.height == height
-        assert new.node.replica.blocks_missing == height
+        assert new.node.events.height >= height  # the nodes write records of their own, too
+        assert new.node.replica.blocks_missing == new.node.events.height
         datasets, record, blocks = await _asked(
             tourism, new, "/v1/datasets", f"/v1/records/{'0' * 64}", "/v1/blocks/1"
         )
