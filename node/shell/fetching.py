@@ -104,7 +104,18 @@ class Fetching:
                 self._noted = members
 
     async def watch(self) -> None:
-        """Note the members, and ask those addresses for blocks, every few seconds."""
+        """Note the members, and ask those addresses for blocks, every few seconds.
+
+        When the node stops, note the members once more. Its successor may know no others.
+        """
+        try:
+            await self._watch()
+        except asyncio.CancelledError:
+            with suppress(Exception):  # a node with a failed store has to end all the same
+                await self._note_members()
+            raise
+
+    async def _watch(self) -> None:
         while True:
             await self._note_members()
             await asyncio.sleep(PAUSE_S)

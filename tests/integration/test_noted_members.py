@@ -1,0 +1,37 @@
+"""A node that stops leaves the newest addresses of the members to its successor."""
+
+import asyncio
+from pathlib import Path
+
+import node_loop
+from test_retries import found
+
+from node.config import load_config
+from node.server import running
+from node.shell.fetching import MEMBERS_FILE, Fetching, addresses_outside
+
+
+def test_a_node_notes_the_members_once_more_when_it_stops(tmp_path: Path) -> None:
+    async def scene() -> None:
+        health, housing = map(load_config, found(tmp_path, "health", "housing"))
+        async with running(health) as service:
+            fetching, has_noted = Fetching(service.node), asyncio.Event()
+            note = fetching._note_members
+
+            async def too_early() -> None:
+                fetching._note_members = note  # type: ignore[method-assign]
+                has_noted.set()
+
+            fetching._note_members = too_early  # type: ignore[method-assign]
+            noted = health.path(health.node.spool) / MEMBERS_FILE
+            while not noted.exists():  # the node's own first note
+                await asyncio.sleep(0.01)
+            noted.unlink()
+            watching = asyncio.create_task(fetching.watch())
+            await has_noted.wait()
+            watching.cancel()
+            await asyncio.wait([watching])
+            assert watching.cancelled()
+            assert list(addresses_outside(health).values()) == [housing.rpc.listen]
+
+    node_loop.run(scene())
