@@ -526,7 +526,7 @@ class Leading:
         ]
 
     def _heartbeat(self, members: Iterable[NodeId]) -> None:
-        """Send heartbeats. Learners elect nobody. Unless probed, they get one a timeout."""
+        """Send heartbeats. A learner that is not probed gets one in an election timeout."""
         for peer in members:
             if peer != self._node_id:
                 commit = self._replicator.heartbeat_commit(peer)

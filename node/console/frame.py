@@ -192,7 +192,7 @@ class Console:
         if visit.request.method == "POST":
             signin.check_origin(visit.request)
             if "multipart" in visit.request.headers.get("content-type", "").lower():
-                # No page sends such a form, and its sender could choose any of Python's codecs.
+                # No page sends such a form. Its sender could choose any of Python's codecs.
                 raise Problem("invalid-request", "")
             form = await visit.request.form(max_files=0, max_fields=FORM_FIELDS_MAX)
             visit.typed = tidied(form)

@@ -77,7 +77,7 @@ HEADERS_MAX = 100
 
 SMALL_PARTS_MAX = 4_096
 PART_BYTES_MIN = 64
-"""Limit of the parts of a body beyond one for each PART_BYTES_MIN bytes: each part takes time."""
+"""A body may have one part for each PART_BYTES_MIN bytes, and SMALL_PARTS_MAX parts more."""
 
 PIPELINED_MAX = 16
 """Limit of the requests on one connection that wait for earlier answers."""

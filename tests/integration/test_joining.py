@@ -56,8 +56,8 @@ async def _join(folder: Path) -> None:
         store = await joining.open_store(tourism, health.rpc.listen)
     # Nobody else runs now, so the older blocks cannot come.
     async with running(tourism, store) as new:
-        assert new.node.events.height >= height  # the nodes write records of their own, too
-        assert new.node.replica.blocks_missing == new.node.events.height
+        assert new.node.events.height == height
+        assert new.node.replica.blocks_missing == height
         datasets, record, blocks = await _asked(
             tourism, new, "/v1/datasets", f"/v1/records/{'0' * 64}", "/v1/blocks/1"
         )
@@ -83,6 +83,12 @@ def test_a_node_serves_with_a_copied_state_and_says_what_is_still_to_come(
 ) -> None:
     monkeypatch.setattr(joining, "LEAVES_MIN", 10)
     monkeypatch.setattr("node.shell.runtime.WHOLE_S", 0.05)
+
+    async def write_nothing(*_: object) -> None:
+        """Write no record of the node's own, which could follow the test's last one."""
+
+    monkeypatch.setattr("node.server.announce", write_nothing)
+    monkeypatch.setattr("node.server.Noting.watch", write_nothing)
     node_loop.run(_join(tmp_path))
 
 
