@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from typing import Annotated, Any, Literal, cast
+from typing import Annotated, Any, Literal, NamedTuple, cast
 
 from msgspec import Meta
 
@@ -203,8 +203,7 @@ class QueryRefused(Exception):
     remedy = "Correct or narrow the query."
 
 
-@dataclass(frozen=True, slots=True)
-class SourceField:
+class SourceField(NamedTuple):
     """A field of a dataset. Decimals, dates and timestamps travel as text.
 
     is_subject: whether its values identify the persons that the dataset is about.
@@ -215,8 +214,7 @@ class SourceField:
     is_subject: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Condition:
+class Condition(NamedTuple):
     """One condition. All conditions of a query must hold. value: a tuple for the operator `in`."""
 
     field: SourceField
@@ -243,12 +241,12 @@ class Query:
 
 
 def parse_query(
-    text: bytes, filterable: Sequence[SourceField], *, others: Sequence[SourceField] = ()
+    text: bytes, filterable: Sequence[SourceField], *, published: Sequence[SourceField] = ()
 ) -> Query:
     """Read a query: {"where": {field: value or {operator: value}}, "limit", "offset"}.
 
-    "all": true may stand in place of "where". filterable: fields that conditions may use. others:
-    fields that the grant does not name, for a clearer error. Raises QueryRefused.
+    "all": true may stand in place of "where". filterable: fields that conditions may use.
+    published: all fields of the dataset, also for a clearer error. Raises QueryRefused.
     """
     try:
         content = json.loads(text.decode())
@@ -271,7 +269,7 @@ def parse_query(
     known = {field.name: field for field in filterable}
     conditions: list[Condition] = []
     for name, wanted in where.items():
-        if name not in known and any(name == field.name for field in others):
+        if name not in known and any(name == field.name for field in published):
             raise QueryRefused(
                 f"the grant does not name the field {name!r}, so no condition may use it; "
                 f"it names {', '.join(known)}"
@@ -289,7 +287,7 @@ def parse_query(
         raise QueryRefused("all is neither true nor false")
     if everything and conditions:
         raise QueryRefused('"all": true takes no conditions: leave it out, or where')
-    return Query(tuple(conditions), limit, offset, everything, "where" in content)
+    return Query(tuple(conditions), limit, offset, everything, "where" in content, tuple(published))
 
 
 def _condition(field: SourceField, operator: str, value: object) -> Condition:

@@ -745,14 +745,14 @@ def query_of(asked: ExchangeRequest, known: Grant, offered: Dataset) -> Query:
     may_filter = {*known.request.fields, offered.subject_field}
     fields = [SourceField(name, kind) for name, kind in offered.fields]
     filterable = [field for field in fields if field.name in may_filter]
-    query = parse_query(asked.query, filterable, others=fields)
+    query = parse_query(asked.query, filterable, published=fields)
     says_all = query.everything or (query.has_where and offered.subject_field is None)
     if not query.conditions and not says_all:
         raise QueryRefused(
             'the query has no conditions: say which rows, as {"where": {field: value}}, or '
             '{"all": true} for the whole dataset'
         )
-    return replace(query, published=tuple(fields))
+    return query
 
 
 def unnamed(query: Query, known: Grant, offered: Dataset) -> Refusal | None:

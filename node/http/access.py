@@ -34,7 +34,7 @@ Room = Callable[[int], Awaitable[None]]
 
 
 async def _room(request: Request) -> Room:
-    room: Room = request.state.room
+    room: Room = request.scope["state"]["room"]
     return room
 
 
@@ -48,7 +48,7 @@ def needs(*roles: str) -> Callable[[Request], Awaitable[Token]]:
     """
 
     async def check(request: Request) -> Token:
-        token: Token = request.state.token
+        token: Token = request.scope["state"]["token"]
         if token.role not in roles:
             allowed = ", ".join(roles)
             raise Problem("wrong-role", f"{token.name} is {token.role}; this takes {allowed}")

@@ -67,7 +67,7 @@ def test_a_query_names_its_subjects_by_equality_alone(text: bytes, named: set[st
 )
 def test_what_is_no_query_is_refused_with_the_reason(text: bytes, why: str) -> None:
     with pytest.raises(QueryRefused, match=why):
-        parse_query(text, FIELDS, others=[*FIELDS, SourceField("name", "text")])
+        parse_query(text, FIELDS, published=[*FIELDS, SourceField("name", "text")])
 
 
 @pytest.mark.parametrize(

@@ -42,7 +42,15 @@ from node.peers.frames import (
     frame_of,
     read_frame,
 )
-from node.peers.rpc import ANSWER_CHUNKS_MAX, RpcClient, RpcHandler, RpcServer, first_chunk, whole
+from node.peers.rpc import (
+    ANSWER_CHUNKS_MAX,
+    REQUESTS_AT_ONCE,
+    RpcClient,
+    RpcHandler,
+    RpcServer,
+    first_chunk,
+    whole,
+)
 
 CHUNK_BYTES = 50_000
 BULK_CHUNKS = 400
@@ -601,6 +609,27 @@ async def test_other_work_goes_on_during_a_flood_of_cancels() -> None:
     serving = asyncio.create_task(server.serve())
     assert await turns_until(serving.done) >= 10
     assert isinstance(serving.exception(), asyncio.IncompleteReadError)
+
+
+@on_the_products_loop
+async def test_requests_that_arrive_together_begin_a_few_at_a_time() -> None:
+    begun: list[bytes] = []
+
+    async def note(_: bytes, body: bytes) -> AsyncIterator[bytes]:
+        begun.append(body)
+        yield body
+
+    bodies = [b"%d" % number for number in range(3 * REQUESTS_AT_ONCE + 1)]
+    reader = asyncio.StreamReader()
+    reader.feed_data(b"".join(request(at + 1, "note", body) for at, body in enumerate(bodies)))
+    server = RpcServer(b"", reader, open_writer(), handlers={"note": note}, in_flight_max=100)
+    serving = asyncio.create_task(server.serve())
+    counts = set()
+    while begun != bodies and not serving.done():
+        await asyncio.sleep(0)
+        counts.add(len(begun))
+    assert counts - {0} == {len(bodies), *range(REQUESTS_AT_ONCE, len(bodies), REQUESTS_AT_ONCE)}
+    serving.cancel()
 
 
 @pytest.mark.parametrize(
