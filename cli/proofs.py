@@ -21,7 +21,7 @@ from audit.sources.opening import is_live, open_ledger
 from audit.sources.paths import ExistingFile
 from audit.sources.replayed import ReplayedSource
 from cli.client import Client, connect, names_of, short_name, target_options
-from cli.show import Failure, JsonOption, console, emit_json, explain_counts
+from cli.show import ROUNDING, Failure, JsonOption, console, emit_json
 from contracts.refusals import moment
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, parse_genesis_file
@@ -338,11 +338,16 @@ def _show(file: Path, proved: Proved) -> None:
         "",
         f"{file} proves:",
         *(f"  {sentence}" for sentence in proved.words),
+        *_notes(proved),
     )
     for line in lines:
         console.print(line, markup=False)
-    if any(" rows" in sentence for sentence in proved.words):
-        explain_counts(("rows",))
+
+
+def _notes(proved: Proved) -> list[str]:
+    """Return the sentences that a reader needs to understand the amounts in a proof."""
+    has_amounts = any(re.search(r"\d rows[,.]", sentence) for sentence in proved.words)
+    return [f"Rows, bytes and persons are upper bounds. {ROUNDING}"] if has_amounts else []
 
 
 def _as_json(file: Path, proved: Proved | Convicted | NodeWord) -> dict[str, Any]:
@@ -368,5 +373,6 @@ def _as_json(file: Path, proved: Proved | Convicted | NodeWord) -> dict[str, Any
         "voters": proved.voters,
         "kind": proved.kind,
         "statement": list(proved.words),
+        "notes": _notes(proved),
         "facts": proved.facts,
     }

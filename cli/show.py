@@ -72,15 +72,14 @@ COUNTED_UP = frozenset({"rows", "rows_used", "size_bytes", "size_bytes_used", "s
 """Columns and fields whose numbers receipts have rounded up."""
 
 
+ROUNDING = "Each receipt rounds up, to 10 rows or persons and 10,000 bytes at least."
+
+
 def explain_counts(names: Iterable[str]) -> None:
     """Explain beneath a table why its numbers are larger than the data sent."""
     counted = [name for name in names if name in COUNTED_UP]
     if counted:
-        console.print(
-            f"{' and '.join(counted)}: as receipts count them. Each receipt rounds up, to 10 "
-            "rows or persons and 10,000 bytes at least.",
-            markup=False,
-        )
+        console.print(f"{' and '.join(counted)}: as receipts count them. {ROUNDING}", markup=False)
 
 
 def table(title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> None:

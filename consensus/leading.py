@@ -135,7 +135,7 @@ class PeerProgress:
         return self.flow is Flow.PROBE and not self.in_flight
 
     def sent(self, *, last_index: int, size_bytes: int) -> None:
-        """Record an append that waits for an answer. Only a probe may have no entries."""
+        """Record an append that waits for an answer. It has entries unless it is a probe."""
         self.quiet_heartbeats = 0
         if last_index <= self.reached:
             self.again_bytes += size_bytes
@@ -493,7 +493,8 @@ class Leading:
         held = [peer for peer, each in self.peers.items() if each.again_bytes >= AGAIN_BYTES_MAX]
         self._replicator.tick()
         for peer in held:
-            self._feed(peer)
+            if self.peers[peer].flow is Flow.REPLICATE:  # a probe waits for a heartbeat's answer
+                self._feed(peer)
         if self._settings.check_quorum and not is_quorum(
             self._configuration, self._replicator.active()
         ):
@@ -526,7 +527,7 @@ class Leading:
         ]
 
     def _heartbeat(self, members: Iterable[NodeId]) -> None:
-        """Send heartbeats. A learner that is not probed gets one in an election timeout."""
+        """Send heartbeats. A learner that is not probed gets one per election timeout."""
         for peer in members:
             if peer != self._node_id:
                 commit = self._replicator.heartbeat_commit(peer)
@@ -583,8 +584,8 @@ class Leading:
     def reconnected(self, peer: NodeId) -> None:
         """Probe the peer anew, or repeat its offer, because messages to it may be lost.
 
-        A peer that has just started may drop the probe. So the probe carries no large entry, for
-        whose answer the leader would wait for seconds (QUIET_BYTES).
+        A peer that has just started may drop the probe. The leader waits seconds for the answer to
+        a large entry (QUIET_BYTES). So the probe carries no large entry.
         """
         if peer not in self.peers:
             return

@@ -246,7 +246,7 @@ def parse_query(
     """Read a query: {"where": {field: value or {operator: value}}, "limit", "offset"}.
 
     "all": true may stand in place of "where". filterable: fields that conditions may use.
-    published: all fields of the dataset, also for a clearer error. Raises QueryRefused.
+    published: all fields of the dataset. The query keeps them. Raises QueryRefused.
     """
     try:
         content = json.loads(text.decode())

@@ -39,7 +39,7 @@ class StrictRoute(APIRoute):
 
 
 def _with_one_thread_call(endpoint: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a blocking function that returns a model in a coroutine. Other functions stay.
+    """Make a coroutine of a blocking function whose result is a model. Return others unchanged.
 
     FastAPI runs a blocking function in a thread, and checks its result in a thread again. A model
     is checked when it is made. Without the second call, a read by id takes an eighth less time.

@@ -77,7 +77,8 @@ HEADERS_MAX = 100
 
 SMALL_PARTS_MAX = 4_096
 PART_BYTES_MIN = 64
-"""A body may have one part for each PART_BYTES_MIN bytes, and SMALL_PARTS_MAX parts more."""
+"""A body has a credit of at most SMALL_PARTS_MAX. Each part costs one, and earns one for each full
+PART_BYTES_MIN bytes."""
 
 PIPELINED_MAX = 16
 """Limit of the requests on one connection that wait for earlier answers."""

@@ -575,8 +575,8 @@ class PeerNetwork:
     async def _dial_for_ever(self, line: PeerLine) -> None:
         """Keep a connection to a peer, with back-off.
 
-        A peer that dials this node ends the back-off. So it is ready up to 2 s sooner after its
-        start. The shortest pause always stays.
+        If the peer dials this node, the back-off ends. So a peer is ready up to 2 s sooner after a
+        restart. This node still waits for the shortest pause between two attempts.
         """
         shortest, longest = self._limits.redial_s
         pause = shortest

@@ -46,8 +46,8 @@ ANSWER_CHUNKS_MAX = 16
 REQUESTS_AT_ONCE = 8
 """Requests of one connection that begin before other connections have their turn.
 
-Requests that begin together wake a source's thread only once. With 64 exchanges in flight, a
-provider takes a tenth less processor time than if each began alone.
+Requests that begin together share one wake-up of a source's thread. With 64 exchanges in flight,
+a provider takes a tenth less processor time than if each began alone.
 """
 
 Part = bytes | Callable[[], Sequence[bytes]]
@@ -58,7 +58,11 @@ may not leave any more.
 """
 
 RpcHandler = Callable[[bytes, bytes], AsyncIterator[Part]]
-"""A function (sender's node id, body) -> chunks of the answer. It raises RpcError to refuse."""
+"""A function (sender's node id, body) -> chunks of the answer. It raises RpcError to refuse.
+
+A caller may cancel before the first chunk is asked for. So a handler must take no place or file
+until then. An asynchronous generator function meets this rule.
+"""
 
 
 def method_of(name: str, department: str) -> str:

@@ -63,6 +63,7 @@ class Fetching:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._noted: dict[str, str] = {}
+        self._noting: asyncio.Task[None] | None = None
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
         """Answer a member that is behind. Raises RpcError."""
@@ -106,18 +107,21 @@ class Fetching:
     async def watch(self) -> None:
         """Note the members, and ask those addresses for blocks, every few seconds.
 
-        When the node stops, note the members once more. Its successor may know no others.
+        When the node stops, note the members once more. Its successor needs their addresses.
         """
         try:
             await self._watch()
         except asyncio.CancelledError:
             with suppress(Exception):  # a node with a failed store has to end all the same
+                if self._noting is not None:
+                    await self._noting  # else its older content could be written last
                 await self._note_members()
             raise
 
     async def _watch(self) -> None:
         while True:
-            await self._note_members()
+            self._noting = asyncio.create_task(self._note_members())
+            await asyncio.shield(self._noting)
             await asyncio.sleep(PAUSE_S)
             for address in self.addresses:
                 try:

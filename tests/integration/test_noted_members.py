@@ -35,3 +35,30 @@ def test_a_node_notes_the_members_once_more_when_it_stops(tmp_path: Path) -> Non
             assert list(addresses_outside(health).values()) == [housing.rpc.listen]
 
     node_loop.run(scene())
+
+
+def test_the_last_note_waits_for_one_that_is_being_written(tmp_path: Path) -> None:
+    async def scene() -> None:
+        health, _ = map(load_config, found(tmp_path, "health", "housing"))
+        async with running(health) as service:
+            fetching, is_writing, may_end = Fetching(service.node), asyncio.Event(), asyncio.Event()
+            written = []
+
+            async def note() -> None:
+                if is_writing.is_set():
+                    written.append("newer")
+                    return
+                is_writing.set()
+                await may_end.wait()
+                written.append("older")
+
+            fetching._note_members = note  # type: ignore[method-assign]
+            watching = asyncio.create_task(fetching.watch())
+            await is_writing.wait()
+            watching.cancel()
+            await asyncio.sleep(0)
+            may_end.set()
+            await asyncio.wait([watching])
+            assert written == ["older", "newer"]
+
+    node_loop.run(scene())

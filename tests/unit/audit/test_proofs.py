@@ -476,6 +476,19 @@ def test_a_receipts_proof_is_small_in_a_large_ledger() -> None:
         assert len(large) <= 4_096
 
 
+@pytest.mark.parametrize(("kind", "has_amounts"), [("receipts", True), ("absence", False)])
+def test_people_and_programs_read_that_amounts_are_upper_bounds(
+    kind: str, has_amounts: bool, ledger: Ledger, proofs: dict[str, bytes], tmp_path: Path
+) -> None:
+    genesis, proof = tmp_path / "genesis.json", tmp_path / "proof.json"
+    genesis.write_bytes(ledger.genesis.to_json())
+    proof.write_bytes(proofs[kind])
+    check = ["audit", "check", str(proof), "--genesis", str(genesis)]
+    notes = json.loads(CliRunner().invoke(main, [*check, "--json"]).output)["notes"]
+    for shown in (CliRunner().invoke(main, check).output, " ".join(notes)):
+        assert ("are upper bounds" in shown) == has_amounts
+
+
 def test_the_commands_prove_and_check(ledger: Ledger, tmp_path: Path) -> None:
     genesis, proof = tmp_path / "genesis.json", tmp_path / "proof.json"
     genesis.write_bytes(ledger.genesis.to_json())

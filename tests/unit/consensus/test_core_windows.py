@@ -178,6 +178,20 @@ def test_r23_entries_that_are_sent_again_go_on_with_the_next_tick() -> None:
         assert [entry.index for each in of(m.Append, sent, B) for entry in each.entries] == [index]
 
 
+def test_r23_a_tick_sends_no_large_entry_again_to_a_peer_that_does_not_answer() -> None:
+    node = Node(A)
+    node.lead()
+    node.acknowledge(B, 1)
+    node.propose(bytes(AGAIN_BYTES_MAX))
+    node.settle()
+    node.raft.reconnected(B)
+    node.settle()
+    assert any(each.entries for each in of(m.Append, node.acknowledge(B, 1), B))
+    for _ in range(3):
+        node.raft.unreachable(B)
+        assert not of(m.Append, node.ticks(1), B)
+
+
 def test_r23_a_learner_gets_every_heartbeat_only_while_it_is_probed() -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)))
     node.lead()

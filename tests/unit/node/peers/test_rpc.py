@@ -629,6 +629,21 @@ async def test_requests_that_arrive_together_begin_a_few_at_a_time() -> None:
         await asyncio.sleep(0)
         counts.add(len(begun))
     assert counts - {0} == {len(bodies), *range(REQUESTS_AT_ONCE, len(bodies), REQUESTS_AT_ONCE)}
+    assert len(counts - {0}) < len(bodies), "several begin together"
+    serving.cancel()
+
+
+@on_the_products_loop
+async def test_a_request_that_is_cancelled_before_it_begins_keeps_no_place() -> None:
+    provider, reader = Provider(), asyncio.StreamReader()
+    server = RpcServer(b"", reader, open_writer(), handlers=provider.handlers, in_flight_max=1)
+    serving = asyncio.create_task(server.serve())
+    reader.feed_data(request(1, "wait") + frame_of(FrameType.CANCEL, Ended(1)))
+    for _ in range(5):  # iterations in which the loop reads both frames and ends the task
+        await asyncio.sleep(0)
+    assert provider.entered.locked()
+    reader.feed_data(request(2, "wait"))
+    await provider.entered.acquire()
     serving.cancel()
 
 
