@@ -137,7 +137,7 @@ class PeerProgress:
     def sent(self, *, last_index: int, size_bytes: int) -> None:
         """Record an append that waits for an answer. It has entries unless it is a probe."""
         self.quiet_heartbeats = 0
-        if last_index <= self.reached:
+        if self.next <= self.reached:  # also if it ends with a new entry
             self.again_bytes += size_bytes
         self.reached = max(self.reached, RaftIndex(last_index))
         self.in_flight.append((last_index, size_bytes))

@@ -312,9 +312,8 @@ def _typed(field: SourceField, value: object) -> Value:
     """Return a query's value in its canonical form. Raises QueryRefused."""
     right = {"integer": int, "boolean": bool}.get(field.type, str)
     if type(value) is not right:
-        raise QueryRefused(
-            f"{field.name} is {field.type}; {value!r} is not{_spelled(field, value)}"
-        )
+        shown = "null" if value is None else repr(value)
+        raise QueryRefused(f"{field.name} is {field.type}; {shown} is not{_spelled(field, value)}")
     try:
         return canonical(field, cast("str | int | bool", value))
     except ValueError as error:
@@ -343,8 +342,7 @@ def canonical(field: SourceField, value: str | int | bool) -> str | int | bool:
         if not -(2**63) <= value < 2**63:
             raise ValueError("the integer has more than 64 bits")
         return value
-    half = not value.isascii() and any("\ud800" <= letter <= "\udfff" for letter in value)
-    if half or "\x00" in value:
+    if re.search("[\x00\ud800-\udfff]", value):
         raise ValueError("the text holds NUL or half a character")
     if has_long_marks(value):
         raise ValueError(f"more than {MARKS_MAX} combining marks follow each other")

@@ -76,7 +76,7 @@ def text_fault(text: str) -> str | None:
         if text.isprintable() or _PLAIN_ASCII.issuperset(text):
             return None
         return "it contains a control character"
-    for character in text:
+    for character in dict.fromkeys(text):  # each once, and the first fault first
         category = unicodedata.category(character)
         if category == "Cc" and character not in _PLAIN_ASCII:
             return "it contains a control character"
@@ -91,12 +91,10 @@ def text_fault(text: str) -> str | None:
 
 def has_long_marks(text: str) -> bool:
     """Return True if more than MARKS_MAX combining marks follow each other."""
-    marks = 0
-    for character in "" if text.isascii() else text:
-        marks = marks + 1 if unicodedata.combining(character) else 0
-        if marks > MARKS_MAX:
-            return True
-    return False
+    if text.isascii() or len(text) <= MARKS_MAX:
+        return False
+    classes = bytes(map(unicodedata.combining, text))  # 0 for a character that is no mark
+    return max(map(len, classes.split(b"\0"))) > MARKS_MAX
 
 
 def _is_later_than_14(code_point: int) -> bool:

@@ -262,8 +262,11 @@ async def more_rows(
 ) -> ExchangeResult:
     """Get the next rows of a large result, under the same receipt."""
     received = service.consumer.kept(bytes.fromhex(exchange_id), token.name)
-    if received is None or start >= received.chunks:
+    if received is None:
         raise Problem("not-found", f"no rows of {exchange_id} are kept for this app")
+    if start >= received.chunks:
+        detail = f"no page begins at {start}: `start` is `next` of the page before, not a row"
+        raise Problem("not-found", detail)
     known = grant(service.node.executed_view(), received.grant_id)
     assert known is not None, "what came under a grant has it"
     check_scope(token, f"{known.request.provider}/{known.request.dataset}")

@@ -4,7 +4,9 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from collections.abc import Callable, Iterator
+import time
+from collections import deque
+from collections.abc import Callable, Hashable, Iterator
 from typing import Any, Literal, NoReturn
 
 import anyio.to_thread
@@ -16,7 +18,7 @@ from uvicorn.server import ServerState
 from node.http.app import make_app
 from node.http.problems import SAFE_HEADERS, Problem
 from node.http.service import Service
-from node.shell.accepting import Acceptor, ConnectionPlace, Gathered, descriptors_max
+from node.shell.accepting import Acceptor, ConnectionPlace, Gathered, Pace, descriptors_max
 
 # Connections that send each answer in one write. Uvicorn writes head and body separately.
 
@@ -30,12 +32,25 @@ class JoinedProtocol(HttpToolsProtocol):
 
 
 class _JoinedTransport:
-    """A transport whose `write` gathers bytes."""
+    """A transport whose `write` gathers bytes. It reads again once each pause has been ended."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
         self._gathered = Gathered(transport)
         self.write = self._gathered.add
+        self._pauses = 0
+
+    def pause_reading(self) -> None:
+        """Begin a pause. Uvicorn and `AppConnection` each have their reasons."""
+        self._pauses += 1
+        if self._pauses == 1:
+            self._transport.pause_reading()
+
+    def resume_reading(self) -> None:
+        """End one pause."""
+        self._pauses -= 1
+        if self._pauses == 0:
+            self._transport.resume_reading()
 
     def close(self) -> None:
         """Close the connection after everything was written."""
@@ -77,11 +92,58 @@ HEADERS_MAX = 100
 
 SMALL_PARTS_MAX = 4_096
 PART_BYTES_MIN = 64
-"""A body has a credit of at most SMALL_PARTS_MAX. Each part costs one, and earns one for each full
-PART_BYTES_MIN bytes."""
+"""A body has a credit of at most SMALL_PARTS_MAX. Each chunk costs one, and earns one for each
+full PART_BYTES_MIN bytes."""
 
 PIPELINED_MAX = 16
 """Limit of the requests on one connection that wait for earlier answers."""
+
+
+PIECE_BYTES = 16 * 1024
+"""Limit of the bytes that are parsed at a time. The smallest chunks make that some 3 ms."""
+
+PARSING_BURST_S = 0.01
+PIECE_S_MAX = 0.05
+"""Limits of the seconds of parsing without a pause, and of those that count for one piece. A piece
+that took longer was delayed by something else."""
+
+
+class Parsing:
+    """The turns in which all connections of a server parse their bytes.
+
+    Everybody can send bytes that are slow to parse, without a token. So parsing takes at most half
+    of the event loop's time, and the node goes on sending its heartbeats. Senders that wait take
+    turns, and so do the connections of each.
+
+    Invariant: while a connection waits, `_go_on` is due or runs.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
+        self._clock = clock
+        self._pace = Pace(PARSING_BURST_S)
+        self._waiting: dict[Hashable, deque[AppConnection]] = {}
+
+    def add(self, connection: "AppConnection") -> None:
+        """Let a connection parse all that it has received, now or in its turns."""
+        is_due = bool(self._waiting)
+        self._waiting.setdefault(connection.sender, deque()).append(connection)
+        if not is_due:
+            self._go_on()
+
+    def _go_on(self) -> None:
+        while self._waiting:
+            began_s = self._clock()
+            if wait_s := self._pace.wait_s(began_s):
+                asyncio.get_running_loop().call_later(wait_s + PARSING_BURST_S / 2, self._go_on)
+                return
+            sender = next(iter(self._waiting))
+            others = self._waiting.pop(sender)
+            connection = others.popleft()
+            if others:
+                self._waiting[sender] = others
+            if connection.parse_piece():
+                self._waiting.setdefault(connection.sender, deque()).append(connection)
+            self._pace.spend(began_s, 2 * min(self._clock() - began_s, PIECE_S_MAX))
 
 
 class AppConnection(JoinedProtocol):
@@ -91,19 +153,27 @@ class AppConnection(JoinedProtocol):
     deadline by the loop's clock, None without one. _stuck_s: the deadline of a client that does not
     read. _head_bytes: received of an unfinished head, or since the last part of a body. _advanced:
     whether the bytes that are parsed now end a head or a request, or hold a part of a body.
-    _parts_left: see SMALL_PARTS_MAX. _answered: the request that is answered now, or was the last.
+    _parts_left, _chunk_bytes: see SMALL_PARTS_MAX. _answered: the latest request that has begun.
+    _unparsed: received bytes that wait for their turn. _is_paused: whether they stop the reading.
     """
 
     def __init__(
-        self, config: uvicorn.Config, server_state: ServerState, place: ConnectionPlace
+        self,
+        config: uvicorn.Config,
+        server_state: ServerState,
+        place: ConnectionPlace,
+        parsing: Parsing,
     ) -> None:
         super().__init__(config, server_state, {"place": place})
         self._place = place
+        self._parsing = parsing
+        self._unparsed = bytearray()
+        self._is_paused = False
         self._phase: Literal["head", "body", "answer"] = "head"
         self._due_s: float | None = self.loop.time() + HEAD_S
         self._stuck_s: float | None = None
         self._head_bytes = 0
-        self._parts_left = SMALL_PARTS_MAX
+        self._parts_left, self._chunk_bytes = SMALL_PARTS_MAX, 0
         self._advanced = False
         self._answered: RequestResponseCycle | None = None
         self.timeout_keep_alive = int(2 * IDLE_S)  # Uvicorn's own limit, which must not come first
@@ -120,14 +190,47 @@ class AppConnection(JoinedProtocol):
         Uvicorn tells only the newest one, which may still wait for its turn.
         """
         self._place.leave()
+        self._unparsed.clear()
         if self._answered is not None and not self._answered.response_complete:
             self._answered.disconnected = True
             self._answered.message_event.set()
         super().connection_lost(exc)
 
+    @property
+    def sender(self) -> Hashable:
+        """The kind of sender. Connections with a token do not wait for all those without one."""
+        return self._place.source, self._place.served, self._place.has_asked
+
     def data_received(self, data: bytes) -> None:
-        """Parse bytes that have arrived, and limit the head and the trailers."""
+        """Take bytes that have arrived. No more are read while more than a piece waits."""
         self._unset_keepalive_if_required()
+        is_waiting = bool(self._unparsed)
+        self._unparsed += data
+        if not is_waiting:
+            self._parsing.add(self)
+        if len(self._unparsed) > PIECE_BYTES and not self._is_paused:
+            self._is_paused = True
+            self.transport.pause_reading()
+
+    def parse_piece(self) -> bool:
+        """Parse the next piece of the received bytes. Returns True if more are left."""
+        piece = bytes(self._unparsed[:PIECE_BYTES])
+        del self._unparsed[:PIECE_BYTES]
+        if piece and not self.transport.is_closing():
+            try:
+                self._take(piece)
+            except Exception as error:  # noqa: BLE001 - the other connections go on
+                self.transport.abort()
+                self.loop.call_exception_handler({"message": "parsing failed", "exception": error})
+        if self.transport.is_closing():
+            self._unparsed.clear()
+        if self._is_paused and not self._unparsed:
+            self._is_paused = False
+            self.transport.resume_reading()
+        return bool(self._unparsed)
+
+    def _take(self, data: bytes) -> None:
+        """Parse bytes, and limit the head and the trailers."""
         self._advanced = False
         try:
             self._parse(data)
@@ -190,28 +293,29 @@ class AppConnection(JoinedProtocol):
         if len(self.pipeline) >= PIPELINED_MAX:
             detail = f"more than {PIPELINED_MAX} requests wait for the answer to the one before"
             self._fail(Problem("malformed-request", detail))
-        self._parts_left = SMALL_PARTS_MAX
+        self._parts_left, self._chunk_bytes = SMALL_PARTS_MAX, 0
         self._head_bytes, self._advanced = 0, True
+        super().on_headers_complete()  # it raises for an address without a path
         self._await("body", BODY_S)
-        super().on_headers_complete()
         if not self.pipeline:
             self._answered = self.cycle
 
     def on_body(self, body: bytes) -> None:
-        """Take a part of a body and extend its deadline, unless the request is already answered.
-
-        Raises ValueError beyond SMALL_PARTS_MAX, which ends the connection.
-        """
+        """Take a part of a body and extend its deadline, unless the request is already answered."""
         self._head_bytes, self._advanced = 0, True
-        earned = len(body) // PART_BYTES_MIN
-        self._parts_left = min(self._parts_left - 1 + earned, SMALL_PARTS_MAX)
-        if self._parts_left < 0:
-            detail = f"too many chunks of the body have fewer than {PART_BYTES_MIN} bytes"
-            self._fail(Problem("malformed-request", detail))
+        self._chunk_bytes += len(body)
         super().on_body(body)
         if self._due_s is not None and not self.cycle.response_complete:
             bought_s = self._due_s + len(body) / BODY_BYTES_PER_S_MIN
             self._due_s = min(bought_s, self.loop.time() + BODY_S)
+
+    def on_chunk_complete(self) -> None:
+        """Count a chunk. Raises ValueError beyond SMALL_PARTS_MAX, which ends the connection."""
+        earned, self._chunk_bytes = self._chunk_bytes // PART_BYTES_MIN, 0
+        self._parts_left = min(self._parts_left - 1 + earned, SMALL_PARTS_MAX)
+        if self._parts_left < 0:
+            detail = f"too many chunks of the body have fewer than {PART_BYTES_MIN} bytes"
+            self._fail(Problem("malformed-request", detail))
 
     def on_message_complete(self) -> None:
         """Note that a request is complete."""
@@ -280,7 +384,7 @@ class AppConnection(JoinedProtocol):
 
     def _is_not_read(self) -> bool:
         """Return True if the body is missing because this node does not read it."""
-        return self.flow.read_paused or self.cycle.waiting_for_100_continue
+        return self.flow.read_paused or bool(self._unparsed) or self.cycle.waiting_for_100_continue
 
     def _refuse(self, problem: Problem) -> None:
         """Answer with a problem and close the connection.
@@ -360,6 +464,7 @@ class AppServer(uvicorn.Server):
         self._listener = listener
         self._tls = tls
         self._stopping = asyncio.Event()
+        self._parsing = Parsing()
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -399,7 +504,7 @@ class AppServer(uvicorn.Server):
         self._stopping.set()
 
     def _connection(self, place: ConnectionPlace) -> AppConnection:
-        return AppConnection(self.config, self.server_state, place)
+        return AppConnection(self.config, self.server_state, place, self._parsing)
 
     def _connections_max(self) -> int:
         http = self._service.node.config.http

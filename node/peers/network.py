@@ -40,9 +40,24 @@ from node.peers.frames import (
     read_frame,
 )
 from node.peers.routes import Missing, Names, Route, why_missing
-from node.peers.rpc import PeerUnavailable, RpcClient, RpcError, RpcHandler, RpcServer, whole
+from node.peers.rpc import (
+    BURST_S,
+    PeerUnavailable,
+    RpcClient,
+    RpcError,
+    RpcHandler,
+    RpcServer,
+    whole,
+)
 from node.peers.tls import add_anchor, make_context, peer_key
-from node.shell.accepting import Acceptor, ConnectionPlace, bind, descriptors_max, notice_silence
+from node.shell.accepting import (
+    Acceptor,
+    ConnectionPlace,
+    Pace,
+    bind,
+    descriptors_max,
+    notice_silence,
+)
 
 # Each peer has keys, an address, a queue and connections.
 #
@@ -282,6 +297,7 @@ class PeerNetwork:
         self._late: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._rests: dict[bytes, float] = {}
+        self._paces: dict[bytes, Pace] = {}
         self._accepted_from: dict[bytes, list[asyncio.Task[None]]] = {}
         self._diallers: dict[bytes, asyncio.Task[None]] = {}
 
@@ -776,6 +792,7 @@ class PeerNetwork:
                 in_flight_max=self._limits.rpc_in_flight_max,
                 silence_s=self._limits.silence_s,
                 bytes_per_s_min=self._limits.frame_bytes_per_s_min,
+                pace=self._paces.setdefault(sender, Pace(BURST_S)),
             ).serve()
         else:
             silence_s = self._limits.silence_s if hello.purpose == "messages" else None

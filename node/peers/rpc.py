@@ -38,7 +38,7 @@ from node.peers.frames import (
     frames_of,
 )
 from node.replica.errors import NodeError
-from node.shell.accepting import Gathered
+from node.shell.accepting import Gathered, Pace
 
 ANSWER_CHUNKS_MAX = 16
 """Chunks of one answer that wait for the caller before the connection is read no further."""
@@ -48,6 +48,15 @@ REQUESTS_AT_ONCE = 8
 
 Requests that begin together share one wake-up of a source's thread. With 64 exchanges in flight,
 a provider takes a tenth less processor time than if each began alone.
+"""
+
+REQUEST_BYTES_PER_S = 2 * 1024 * 1024
+REQUEST_BYTES_MIN = 512
+BURST_S = 0.01
+"""The pace of one peer's requests on all its connections. A smaller request counts as this size.
+
+Handlers parse requests on the event loop. At this pace, even the slowest texts leave it time for
+heartbeats. A request that comes sooner waits, and its connection is read no further meanwhile.
 """
 
 Part = bytes | Callable[[], Sequence[bytes]]
@@ -279,7 +288,7 @@ class RpcServer:
     """The answering side of a connection.
 
     silence_s: longest time in which the caller takes nothing. A large chunk gets more time, as if
-    the caller took it with bytes_per_s_min.
+    the caller took it with bytes_per_s_min. pace: shared by the caller's connections.
     """
 
     def __init__(
@@ -292,7 +301,9 @@ class RpcServer:
         in_flight_max: int,
         silence_s: float = 15.0,
         bytes_per_s_min: int = 16 * 1024,
+        pace: Pace | None = None,
     ) -> None:
+        self._pace = pace or Pace(BURST_S)
         self._sender = sender
         self._reader = reader
         self._writer = writer
@@ -310,6 +321,7 @@ class RpcServer:
         try:
             async for kind, payload in frames_of(self._reader, bytes_max=REQUEST_BYTES_MAX):
                 if kind is FrameType.REQUEST:
+                    await self._keep_pace(len(payload))
                     await self._begin(REQUEST.decode(payload))
                     begun += 1
                     if begun % REQUESTS_AT_ONCE == 0:
@@ -328,6 +340,14 @@ class RpcServer:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
             self._outgoing.flush()
+
+    async def _keep_pace(self, size_bytes: int) -> None:
+        """Wait until the caller's earlier requests have had their time, and count this one."""
+        now_s = asyncio.get_running_loop().time()
+        wait_s = self._pace.wait_s(now_s)
+        self._pace.spend(now_s, max(size_bytes, REQUEST_BYTES_MIN) / REQUEST_BYTES_PER_S)
+        if wait_s:
+            await asyncio.sleep(wait_s)
 
     async def _begin(self, request: Request) -> None:
         """Start an answer once the caller has taken what was written before.

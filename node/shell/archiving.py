@@ -98,7 +98,7 @@ class Archives:
         async with OneQuestion(self._senders, sender):
             at = 0
             try:
-                while data := await asyncio.to_thread(opened.read, name, at, CHUNK_BYTES):
+                while data := await in_thread(opened.read, name, at, CHUNK_BYTES):
                     yield data
                     at += len(data)
             except Unreadable as error:

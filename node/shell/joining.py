@@ -39,6 +39,7 @@ from node.replica.joining import (
     check_offer,
     clear,
 )
+from node.shell.accepting import Pace
 from node.shell.fetching import addresses_outside
 from node.shell.identity import load_genesis, load_identity
 from node.shell.runtime import Node
@@ -99,6 +100,7 @@ class States:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._turn = asyncio.Lock()
+        self._pace = Pace(0.0)
         self._senders: set[bytes] = set()
         self._served: _Served | None = None
         self._has_ended = False
@@ -146,11 +148,13 @@ class States:
             served = self._served
             if served is None or served.source.tip.height != wanted.height:
                 raise RpcError("busy", "ask for a newer one")
+            await asyncio.sleep(self._pace.wait_s(time.monotonic()))
             began_s = time.monotonic()
-            rows = await in_thread(lambda: encode(served.source.rows(wanted.after)))
-            served.used_s = time.monotonic()
-            # A member can ask without end. So this takes at most half of the node's time.
-            await asyncio.sleep(served.used_s - began_s)
+            try:
+                rows = await in_thread(lambda: encode(served.source.rows(wanted.after)))
+            finally:  # a member can ask and cancel without end, and gets half of the node's time
+                served.used_s = time.monotonic()
+                self._pace.spend(began_s, 2 * (served.used_s - began_s))
         yield rows
 
     async def _open(self) -> _Served:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeVar
@@ -22,7 +23,9 @@ async def in_thread(
     try:
         return await asyncio.shield(under_way)
     except asyncio.CancelledError:
-        await asyncio.wait([under_way])
+        while not under_way.done():
+            with suppress(asyncio.CancelledError):  # a peer can cancel again and again
+                await asyncio.wait([under_way])
         if not under_way.cancelled():
             under_way.exception()  # else the loop logs it as a fault that nobody has seen
         raise

@@ -165,6 +165,8 @@ def test_the_last_page_of_rows_can_be_read_again(
             assert answer.json()["rows"]
             again = await client.get(path, params=last)
             assert again.json() == answer.json()
+            wrong = await client.get(path, params={"start": 700})
+            assert "`start` is `next` of the page before" in wrong.json()["detail"]
 
     def prepare(folder: Path) -> None:
         fill(folder, rows=700, name_bytes=2_000)

@@ -192,6 +192,25 @@ def test_r23_a_tick_sends_no_large_entry_again_to_a_peer_that_does_not_answer() 
         assert not of(m.Append, node.ticks(1), B)
 
 
+def test_r23_old_entries_count_as_sent_again_if_a_new_one_follows_them() -> None:
+    node = Node(A, Configuration((A, B, C), (), (D,)))
+    node.lead()
+    node.acknowledge(D, 1)
+    for _ in range(90):
+        last = node.propose(bytes(10_000))
+        node.settle()
+        node.acknowledge(B, last)
+    node.ticks(1)
+    size_bytes = 0
+    for _ in range(20):  # within one tick, a liar asks for all again after each commit
+        last = node.propose(b"new")
+        sent = node.settle() + node.acknowledge(B, last) + node.acknowledge(D, 1)
+        sent += node.hear(D, m.AppendRefused(node.raft.term, last, 1, node.raft.term, True))
+        appends = of(m.Append, sent, D)
+        size_bytes += sum(len(entry.data) for each in appends for entry in each.entries)
+    assert AGAIN_BYTES_MAX <= size_bytes < 2 * AGAIN_BYTES_MAX
+
+
 def test_r23_a_learner_gets_every_heartbeat_only_while_it_is_probed() -> None:
     node = Node(A, Configuration((A, B, C), (), (D,)))
     node.lead()

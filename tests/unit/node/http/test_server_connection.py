@@ -21,10 +21,13 @@ from node.http.server import (
     HEAD_S,
     HEADERS_MAX,
     IDLE_S,
+    PARSING_BURST_S,
     PART_BYTES_MIN,
+    PIECE_BYTES,
     PIPELINED_MAX,
     SMALL_PARTS_MAX,
     AppConnection,
+    Parsing,
 )
 from node.shell.accepting import Places
 
@@ -36,13 +39,13 @@ Scene = Callable[["Client"], Awaitable[None]]
 class Client:
     """One client; `after` lets time pass for its connection alone."""
 
-    def __init__(self, app: Any) -> None:
+    def __init__(self, app: Any, parsing: Parsing | None = None, source: str = "here") -> None:
         config = uvicorn.Config(app, lifespan="off", log_config=None, ws="none")
-        place = Places().take(None, "here", places_max=1)  # type: ignore[arg-type]
+        place = Places().take(None, source, places_max=1)  # type: ignore[arg-type]
         assert place is not None
         self.transport = Connection()
         self._state = ServerState()
-        self.connection = AppConnection(config, self._state, place)
+        self.connection = AppConnection(config, self._state, place, parsing or Parsing(lambda: 0.0))
         self.connection.connection_made(self.transport)
         self._now_s = asyncio.get_running_loop().time()
 
@@ -393,3 +396,94 @@ def test_chunks_without_end_have_to_be_worth_their_time(app: Any, size: int) -> 
         assert client.answers.count(b"HTTP/1.1 ") <= 1
 
     play(scene, app)
+
+
+@pytest.mark.parametrize("address", ["http://x", "/\u00e9", "http://[/"])
+def test_an_address_that_is_none_is_refused(address: str) -> None:
+    async def scene(client: Client) -> None:
+        await client.say(f"GET {address} HTTP/1.1\r\n\r\n")
+        assert client.answers.startswith(b"HTTP/1.1 400 ")
+        assert client.transport.done[-1] == "closed"
+
+    play(scene)
+
+
+class SlowParsing:
+    """Turns in which each piece takes a whole burst. pieces: the sources of those parsed so far."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.pieces: list[str] = []
+        self._paused_s = 0.0
+        self.parsing = Parsing(lambda: len(self.pieces) * PARSING_BURST_S * 1.5 + self._paused_s)
+        take = AppConnection._take
+
+        def noted(connection: AppConnection, data: bytes) -> None:
+            self.pieces.append(connection._place.source)
+            if data == b"fault":
+                raise RuntimeError("a fault of this node")
+            take(connection, data)
+
+        monkeypatch.setattr(AppConnection, "_take", noted)
+
+    async def until(self, count: int) -> None:
+        """End one pause after the other until so many pieces are parsed."""
+        while (before := len(self.pieces)) < count:
+            self._paused_s += PARSING_BURST_S * 1.5
+            while len(self.pieces) == before:
+                await asyncio.sleep(0.001)
+
+
+def test_floods_are_parsed_piece_by_piece_and_another_sender_passes_them(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scene() -> None:
+        slow = SlowParsing(monkeypatch)
+        floods = [Client(deaf, slow.parsing, "flood") for _ in range(5)]
+        other = Client(hello, slow.parsing, "other")
+        for each in floods:
+            await each.say(POST + "a" * 3 * PIECE_BYTES)
+        await other.say(GET)
+        assert slow.pieces == ["flood"]
+        assert not any(each.transport.is_reading() for each in floods)
+        await slow.until(3)
+        await other.wait()
+        assert slow.pieces == ["flood", "flood", "other"] and other.answers.endswith(b"hello")
+        await slow.until(5 * 4 + 1)
+        for each in floods:
+            await each.wait()
+            assert each.transport.is_reading() and not each.answers
+            await each.end()
+
+    node_loop.run(scene())
+
+
+def test_a_connection_that_ends_or_fails_while_it_waits_holds_up_no_other(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scene() -> None:
+        slow = SlowParsing(monkeypatch)
+        faults: list[str] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, it: faults.append(it["message"]))
+        first, gone, failing, last = (Client(hello, slow.parsing) for _ in range(4))
+        for each, said in ((first, GET), (gone, GET), (failing, "fault"), (last, GET)):
+            await each.say(said)
+        gone.connection.connection_lost(None)
+        await slow.until(3)
+        await last.wait()
+        assert last.answers.endswith(b"hello") and not gone.answers
+        assert (failing.transport.done, faults) == (["aborted"], ["parsing failed"])
+
+    node_loop.run(scene())
+
+
+def test_the_end_of_a_connections_turns_does_not_end_the_pause_for_an_unread_body() -> None:
+    async def stuck(scope: Any, receive: Any, send: Any) -> None:
+        await asyncio.Event().wait()
+
+    async def scene(client: Client) -> None:
+        await client.say(POST + "a" * 10 * PIECE_BYTES)
+        client.connection.transport.pause_reading()
+        client.connection.transport.resume_reading()
+        assert not client.transport.is_reading()
+
+    play(scene, stuck)

@@ -44,6 +44,8 @@ from node.peers.frames import (
 )
 from node.peers.rpc import (
     ANSWER_CHUNKS_MAX,
+    BURST_S,
+    REQUEST_BYTES_PER_S,
     REQUESTS_AT_ONCE,
     RpcClient,
     RpcHandler,
@@ -51,6 +53,7 @@ from node.peers.rpc import (
     first_chunk,
     whole,
 )
+from node.shell.accepting import Pace
 
 CHUNK_BYTES = 50_000
 BULK_CHUNKS = 400
@@ -622,7 +625,9 @@ async def test_requests_that_arrive_together_begin_a_few_at_a_time() -> None:
     bodies = [b"%d" % number for number in range(3 * REQUESTS_AT_ONCE + 1)]
     reader = asyncio.StreamReader()
     reader.feed_data(b"".join(request(at + 1, "note", body) for at, body in enumerate(bodies)))
-    server = RpcServer(b"", reader, open_writer(), handlers={"note": note}, in_flight_max=100)
+    server = RpcServer(
+        b"", reader, open_writer(), handlers={"note": note}, in_flight_max=100, pace=Pace(1.0)
+    )
     serving = asyncio.create_task(server.serve())
     counts = set()
     while begun != bodies and not serving.done():
@@ -630,6 +635,34 @@ async def test_requests_that_arrive_together_begin_a_few_at_a_time() -> None:
         counts.add(len(begun))
     assert counts - {0} == {len(bodies), *range(REQUESTS_AT_ONCE, len(bodies), REQUESTS_AT_ONCE)}
     assert len(counts - {0}) < len(bodies), "several begin together"
+    serving.cancel()
+
+
+@on_the_products_loop
+async def test_all_connections_of_a_peer_share_one_pace(monkeypatch: pytest.MonkeyPatch) -> None:
+    spent: list[tuple[Pace, float]] = []
+    monkeypatch.setattr(Pace, "spend", lambda pace, _, cost_s: spent.append((pace, cost_s)))
+    async with consumer_and_provider() as (a, b, _):
+        for _ in range(2):
+            await answer(a, b, "nothing", bytes(REQUEST_BYTES_MAX // 2))
+            await (await a.network.reach(b.id, timeout_s=20)).close()
+    (first, cost_s), (second, _) = spent
+    assert first is second
+    assert cost_s == pytest.approx(REQUEST_BYTES_MAX / 2 / REQUEST_BYTES_PER_S, rel=0.01)
+
+
+@on_the_products_loop
+async def test_a_request_waits_while_its_peer_is_ahead_of_the_pace() -> None:
+    provider, reader, pace = Provider(), asyncio.StreamReader(), Pace(BURST_S)
+    pace.spend(asyncio.get_running_loop().time(), 3_600)
+    server = RpcServer(
+        b"", reader, open_writer(), handlers=provider.handlers, in_flight_max=1, pace=pace
+    )
+    serving = asyncio.create_task(server.serve())
+    reader.feed_data(request(1, "wait"))
+    for _ in range(5):  # iterations in which the handler would begin
+        await asyncio.sleep(0)
+    assert provider.entered.locked()
     serving.cancel()
 
 

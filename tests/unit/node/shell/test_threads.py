@@ -29,3 +29,21 @@ def test_work_in_a_thread_may_fail_after_its_caller_was_cancelled() -> None:
             await caller
 
     node_loop.run(run())
+
+
+def test_a_caller_that_is_cancelled_again_and_again_waits_for_its_work() -> None:
+    """Else a peer could free its one place while the work goes on, and begin more."""
+
+    async def run() -> None:
+        began, left = threading.Event(), threading.Event()
+        caller = asyncio.create_task(in_thread(lambda: began.set() or left.wait(30)))
+        await asyncio.to_thread(began.wait, 30)
+        for _ in range(10):
+            caller.cancel()
+            await asyncio.sleep(0)
+        has_ended = caller.done()
+        left.set()
+        await asyncio.wait([caller])
+        assert caller.cancelled() and not has_ended
+
+    node_loop.run(run())
