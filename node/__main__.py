@@ -874,11 +874,13 @@ def dev(folder: Path | None, http_listen: str) -> None:
     thing to try. The tokens are the same after each start, and anybody can guess them: keep the
     addresses on this machine. SIGHUP reloads all three, as it does with `run`.
     """
+    import uvloop  # asyncio's loop leaves Nagle's algorithm on: an exchange would wait 40 ms
+
     from node.operator.dev import run_dev
 
     logs.configure(level="warning")
     with contextlib.suppress(asyncio.CancelledError):  # SIGTERM, SIGINT
-        asyncio.run(run_dev(folder, http_listen=http_listen))
+        uvloop.run(run_dev(folder, http_listen=http_listen))
 
 
 if __name__ == "__main__":

@@ -41,7 +41,7 @@ class _JoinedTransport:
         self._pauses = 0
 
     def pause_reading(self) -> None:
-        """Begin a pause. Uvicorn and `AppConnection` each have their reasons."""
+        """Begin a pause. Uvicorn pauses for an unread body, `AppConnection` for unparsed bytes."""
         self._pauses += 1
         if self._pauses == 1:
             self._transport.pause_reading()
@@ -102,10 +102,14 @@ PIPELINED_MAX = 16
 PIECE_BYTES = 16 * 1024
 """Limit of the bytes that are parsed at a time. The smallest chunks make that some 3 ms."""
 
+SHORT_BYTES = 2 * 1024
+"""Connections on which no more bytes wait take turns of their own. Most requests are that short."""
+
 PARSING_BURST_S = 0.01
+"""Seconds for which a server may parse without a pause."""
+
 PIECE_S_MAX = 0.05
-"""Limits of the seconds of parsing without a pause, and of those that count for one piece. A piece
-that took longer was delayed by something else."""
+"""Limit of the seconds that count for one piece. If it took longer, something else delayed it."""
 
 
 class Parsing:
@@ -153,7 +157,7 @@ class AppConnection(JoinedProtocol):
     deadline by the loop's clock, None without one. _stuck_s: the deadline of a client that does not
     read. _head_bytes: received of an unfinished head, or since the last part of a body. _advanced:
     whether the bytes that are parsed now end a head or a request, or hold a part of a body.
-    _parts_left, _chunk_bytes: see SMALL_PARTS_MAX. _answered: the latest request that has begun.
+    _parts_left, _chunk_bytes: see SMALL_PARTS_MAX. _answered: the request of the latest handler.
     _unparsed: received bytes that wait for their turn. _is_paused: whether they stop the reading.
     """
 
@@ -198,12 +202,12 @@ class AppConnection(JoinedProtocol):
 
     @property
     def sender(self) -> Hashable:
-        """The kind of sender. Connections with a token do not wait for all those without one."""
-        return self._place.source, self._place.served, self._place.has_asked
+        """The kind of sender. Behind a proxy, a flood and the apps have the same address. So short
+        requests have their own turns, and so do connections that have shown a token."""
+        return self._place.source, self._place.served, len(self._unparsed) <= SHORT_BYTES
 
     def data_received(self, data: bytes) -> None:
-        """Take bytes that have arrived. No more are read while more than a piece waits."""
-        self._unset_keepalive_if_required()
+        """Take bytes that have arrived. If more than a piece waits, pause until all are parsed."""
         is_waiting = bool(self._unparsed)
         self._unparsed += data
         if not is_waiting:
@@ -216,21 +220,23 @@ class AppConnection(JoinedProtocol):
         """Parse the next piece of the received bytes. Returns True if more are left."""
         piece = bytes(self._unparsed[:PIECE_BYTES])
         del self._unparsed[:PIECE_BYTES]
-        if piece and not self.transport.is_closing():
-            try:
+        try:
+            if piece and not self.transport.is_closing():
                 self._take(piece)
-            except Exception as error:  # noqa: BLE001 - the other connections go on
-                self.transport.abort()
-                self.loop.call_exception_handler({"message": "parsing failed", "exception": error})
-        if self.transport.is_closing():
+            if self.transport.is_closing():
+                self._unparsed.clear()
+            if self._is_paused and not self._unparsed and not self._place.is_over:
+                self._is_paused = False
+                self.transport.resume_reading()
+        except Exception as error:  # noqa: BLE001 - the other connections go on
             self._unparsed.clear()
-        if self._is_paused and not self._unparsed:
-            self._is_paused = False
-            self.transport.resume_reading()
+            self.loop.call_soon(self.transport.abort)
+            self.loop.call_exception_handler({"message": "parsing failed", "exception": error})
         return bool(self._unparsed)
 
     def _take(self, data: bytes) -> None:
         """Parse bytes, and limit the head and the trailers."""
+        self._unset_keepalive_if_required()
         self._advanced = False
         try:
             self._parse(data)
@@ -368,6 +374,8 @@ class AppConnection(JoinedProtocol):
             self.transport.abort()
         elif self._phase == "body" and self._is_not_read():
             self._await("body", BODY_S)
+        elif self._unparsed:
+            return  # the head may be complete, and this node is late
         elif self._phase == "head" and self._head_bytes == 0:
             self._close()
         else:
@@ -375,7 +383,7 @@ class AppConnection(JoinedProtocol):
             self._refuse(Problem("request-timeout", detail))
 
     def _fail(self, problem: Problem) -> NoReturn:
-        """Stop the parser from one of its callbacks. `data_received` then answers the problem."""
+        """Stop the parser from one of its callbacks. `_take` then answers the problem."""
         self._fault = problem
         raise ValueError(problem.detail)
 

@@ -51,13 +51,17 @@ a provider takes a tenth less processor time than if each began alone.
 """
 
 REQUEST_BYTES_PER_S = 2 * 1024 * 1024
-REQUEST_BYTES_MIN = 512
-BURST_S = 0.01
-"""The pace of one peer's requests on all its connections. A smaller request counts as this size.
+"""The pace of one peer's requests on all its connections.
 
 Handlers parse requests on the event loop. At this pace, even the slowest texts leave it time for
 heartbeats. A request that comes sooner waits, and its connection is read no further meanwhile.
 """
+
+REQUEST_BYTES_MIN = 512
+"""A smaller request counts as this many bytes. So a peer makes at most 4,096 requests a second."""
+
+BURST_S = 0.01
+"""Seconds by which a peer may be ahead of its pace."""
 
 Part = bytes | Callable[[], Sequence[bytes]]
 """A chunk of an answer, or a function that returns several.

@@ -429,17 +429,20 @@ class SlowParsing:
         """End one pause after the other until so many pieces are parsed."""
         while (before := len(self.pieces)) < count:
             self._paused_s += PARSING_BURST_S * 1.5
-            while len(self.pieces) == before:
-                await asyncio.sleep(0.001)
+            async with asyncio.timeout(30):
+                while len(self.pieces) == before:
+                    await asyncio.sleep(0.001)
 
 
-def test_floods_are_parsed_piece_by_piece_and_another_sender_passes_them(
+@pytest.mark.parametrize("source", ["other", "flood"], ids=["own address", "behind one proxy"])
+def test_floods_are_parsed_piece_by_piece_and_a_short_request_passes_them(
+    source: str,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scene() -> None:
         slow = SlowParsing(monkeypatch)
         floods = [Client(deaf, slow.parsing, "flood") for _ in range(5)]
-        other = Client(hello, slow.parsing, "other")
+        other = Client(hello, slow.parsing, source)
         for each in floods:
             await each.say(POST + "a" * 3 * PIECE_BYTES)
         await other.say(GET)
@@ -447,7 +450,7 @@ def test_floods_are_parsed_piece_by_piece_and_another_sender_passes_them(
         assert not any(each.transport.is_reading() for each in floods)
         await slow.until(3)
         await other.wait()
-        assert slow.pieces == ["flood", "flood", "other"] and other.answers.endswith(b"hello")
+        assert slow.pieces == ["flood", "flood", source] and other.answers.endswith(b"hello")
         await slow.until(5 * 4 + 1)
         for each in floods:
             await each.wait()
@@ -476,14 +479,53 @@ def test_a_connection_that_ends_or_fails_while_it_waits_holds_up_no_other(
     node_loop.run(scene())
 
 
-def test_the_end_of_a_connections_turns_does_not_end_the_pause_for_an_unread_body() -> None:
+def test_the_end_of_a_connections_turns_does_not_end_the_pause_for_an_unread_body(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     async def stuck(scope: Any, receive: Any, send: Any) -> None:
         await asyncio.Event().wait()
 
-    async def scene(client: Client) -> None:
-        await client.say(POST + "a" * 10 * PIECE_BYTES)
-        client.connection.transport.pause_reading()
-        client.connection.transport.resume_reading()
+    async def scene() -> None:
+        slow = SlowParsing(monkeypatch)
+        client = Client(stuck, slow.parsing)
+        await client.say(POST + "a" * 6 * PIECE_BYTES)
+        await slow.until(7)
         assert not client.transport.is_reading()
+        await client.end()
 
-    play(scene, stuck)
+    node_loop.run(scene())
+
+
+def test_a_request_that_waits_for_its_turn_is_not_late(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene() -> None:
+        slow = SlowParsing(monkeypatch)
+        client = Client(hello, slow.parsing)
+        client.connection.data_received(GET.encode())
+        await client.say(GET)
+        assert client.answers.count(b"hello") == 1
+        assert not client.after(IDLE_S + ONE_MORE_S)
+        await slow.until(2)
+        await client.wait()
+        assert client.answers.count(b"hello") == 2
+
+    node_loop.run(scene())
+
+
+def test_no_timer_for_idle_connections_runs_once_a_waiting_request_has_begun(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def answers_only_get(scope: Any, receive: Any, send: Any) -> None:
+        await (hello if scope["method"] == "GET" else deaf)(scope, receive, send)
+
+    async def scene() -> None:
+        slow = SlowParsing(monkeypatch)
+        client = Client(answers_only_get, slow.parsing)
+        client.connection.data_received(GET.encode())
+        await client.say(POST)
+        assert client.connection.timeout_keep_alive_task is not None
+        await slow.until(2)
+        await client.wait()
+        assert client.connection.timeout_keep_alive_task is None
+        await client.end()
+
+    node_loop.run(scene())
