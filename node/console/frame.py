@@ -15,7 +15,7 @@ from anyio.to_thread import run_sync
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup
 from starlette.exceptions import HTTPException
-from starlette.requests import ClientDisconnect, Request, cookie_parser
+from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, PlainTextResponse, RedirectResponse, Response
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
@@ -73,6 +73,9 @@ STRANGERS_MAX = 2
 log = structlog.get_logger("concordat")
 
 Result = TypeVar("Result")
+
+COOKIE_BYTES_MAX = 4_096
+"""Size up to which browsers keep a cookie (RFC 6265 §6.1)."""
 
 
 class Console:
@@ -137,9 +140,13 @@ class Console:
         await answer(scope, receive, send)
 
     def visitor(self, cookies: str) -> Session | None:
-        """Return the session in a Cookie header, or None."""
-        cookie = cookie_parser(cookies).get(COOKIE)
-        return None if cookie is None else self.entrance.sessions.find(cookie)
+        """Return the session in a Cookie header (RFC 6265 §4.2.1), or None.
+
+        It parses no other cookie. A stranger may send thousands, and has not had a turn yet.
+        """
+        _, has_one, rest = f"; {cookies}".rpartition(f"; {COOKIE}=")
+        cookie = rest[:COOKIE_BYTES_MAX].partition(";")[0].strip('"')
+        return self.entrance.sessions.find(cookie) if has_one else None
 
     def _visit(self, request: Request) -> Visit:
         """Describe a request: who asks, and in which language."""

@@ -4,9 +4,7 @@ import asyncio
 import contextlib
 import socket
 import ssl
-import time
-from collections import deque
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Literal, NoReturn
 
 import anyio.to_thread
@@ -18,7 +16,7 @@ from uvicorn.server import ServerState
 from node.http.app import make_app
 from node.http.problems import SAFE_HEADERS, Problem
 from node.http.service import Service
-from node.shell.accepting import Acceptor, ConnectionPlace, Gathered, Pace, descriptors_max
+from node.shell.accepting import Acceptor, ConnectionPlace, Gathered, ReadTurns, descriptors_max
 
 # Connections that send each answer in one write. Uvicorn writes head and body separately.
 
@@ -32,25 +30,12 @@ class JoinedProtocol(HttpToolsProtocol):
 
 
 class _JoinedTransport:
-    """A transport whose `write` gathers bytes. It reads again once each pause has been ended."""
+    """A transport whose `write` gathers bytes."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
         self._gathered = Gathered(transport)
         self.write = self._gathered.add
-        self._pauses = 0
-
-    def pause_reading(self) -> None:
-        """Begin a pause. Uvicorn pauses for an unread body, `AppConnection` for unparsed bytes."""
-        self._pauses += 1
-        if self._pauses == 1:
-            self._transport.pause_reading()
-
-    def resume_reading(self) -> None:
-        """End one pause."""
-        self._pauses -= 1
-        if self._pauses == 0:
-            self._transport.resume_reading()
 
     def close(self) -> None:
         """Close the connection after everything was written."""
@@ -99,57 +84,6 @@ PIPELINED_MAX = 16
 """Limit of the requests on one connection that wait for earlier answers."""
 
 
-PIECE_BYTES = 16 * 1024
-"""Limit of the bytes that are parsed at a time. The smallest chunks make that some 3 ms."""
-
-SHORT_BYTES = 2 * 1024
-"""Connections on which no more bytes wait take turns of their own. Most requests are that short."""
-
-PARSING_BURST_S = 0.01
-"""Seconds for which a server may parse without a pause."""
-
-PIECE_S_MAX = 0.05
-"""Limit of the seconds that count for one piece. If it took longer, something else delayed it."""
-
-
-class Parsing:
-    """The turns in which all connections of a server parse their bytes.
-
-    Everybody can send bytes that are slow to parse, without a token. So parsing takes at most half
-    of the event loop's time, and the node goes on sending its heartbeats. Senders that wait take
-    turns, and so do the connections of each.
-
-    Invariant: while a connection waits, `_go_on` is due or runs.
-    """
-
-    def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
-        self._clock = clock
-        self._pace = Pace(PARSING_BURST_S)
-        self._waiting: dict[Hashable, deque[AppConnection]] = {}
-
-    def add(self, connection: "AppConnection") -> None:
-        """Let a connection parse all that it has received, now or in its turns."""
-        is_due = bool(self._waiting)
-        self._waiting.setdefault(connection.sender, deque()).append(connection)
-        if not is_due:
-            self._go_on()
-
-    def _go_on(self) -> None:
-        while self._waiting:
-            began_s = self._clock()
-            if wait_s := self._pace.wait_s(began_s):
-                asyncio.get_running_loop().call_later(wait_s + PARSING_BURST_S / 2, self._go_on)
-                return
-            sender = next(iter(self._waiting))
-            others = self._waiting.pop(sender)
-            connection = others.popleft()
-            if others:
-                self._waiting[sender] = others
-            if connection.parse_piece():
-                self._waiting.setdefault(connection.sender, deque()).append(connection)
-            self._pace.spend(began_s, 2 * min(self._clock() - began_s, PIECE_S_MAX))
-
-
 class AppConnection(JoinedProtocol):
     """One connection of an app, with a deadline for each phase of a request.
 
@@ -158,21 +92,13 @@ class AppConnection(JoinedProtocol):
     read. _head_bytes: received of an unfinished head, or since the last part of a body. _advanced:
     whether the bytes that are parsed now end a head or a request, or hold a part of a body.
     _parts_left, _chunk_bytes: see SMALL_PARTS_MAX. _answered: the request of the latest handler.
-    _unparsed: received bytes that wait for their turn. _is_paused: whether they stop the reading.
     """
 
     def __init__(
-        self,
-        config: uvicorn.Config,
-        server_state: ServerState,
-        place: ConnectionPlace,
-        parsing: Parsing,
+        self, config: uvicorn.Config, server_state: ServerState, place: ConnectionPlace
     ) -> None:
         super().__init__(config, server_state, {"place": place})
         self._place = place
-        self._parsing = parsing
-        self._unparsed = bytearray()
-        self._is_paused = False
         self._phase: Literal["head", "body", "answer"] = "head"
         self._due_s: float | None = self.loop.time() + HEAD_S
         self._stuck_s: float | None = None
@@ -194,48 +120,13 @@ class AppConnection(JoinedProtocol):
         Uvicorn tells only the newest one, which may still wait for its turn.
         """
         self._place.leave()
-        self._unparsed.clear()
         if self._answered is not None and not self._answered.response_complete:
             self._answered.disconnected = True
             self._answered.message_event.set()
         super().connection_lost(exc)
 
-    @property
-    def sender(self) -> Hashable:
-        """The kind of sender. Behind a proxy, a flood and the apps have the same address. So short
-        requests have their own turns, and so do connections that have shown a token."""
-        return self._place.source, self._place.served, len(self._unparsed) <= SHORT_BYTES
-
     def data_received(self, data: bytes) -> None:
-        """Take bytes that have arrived. If more than a piece waits, pause until all are parsed."""
-        is_waiting = bool(self._unparsed)
-        self._unparsed += data
-        if not is_waiting:
-            self._parsing.add(self)
-        if len(self._unparsed) > PIECE_BYTES and not self._is_paused:
-            self._is_paused = True
-            self.transport.pause_reading()
-
-    def parse_piece(self) -> bool:
-        """Parse the next piece of the received bytes. Returns True if more are left."""
-        piece = bytes(self._unparsed[:PIECE_BYTES])
-        del self._unparsed[:PIECE_BYTES]
-        try:
-            if piece and not self.transport.is_closing():
-                self._take(piece)
-            if self.transport.is_closing():
-                self._unparsed.clear()
-            if self._is_paused and not self._unparsed and not self._place.is_over:
-                self._is_paused = False
-                self.transport.resume_reading()
-        except Exception as error:  # noqa: BLE001 - the other connections go on
-            self._unparsed.clear()
-            self.loop.call_soon(self.transport.abort)
-            self.loop.call_exception_handler({"message": "parsing failed", "exception": error})
-        return bool(self._unparsed)
-
-    def _take(self, data: bytes) -> None:
-        """Parse bytes, and limit the head and the trailers."""
+        """Parse bytes that have arrived, and limit the head and the trailers."""
         self._unset_keepalive_if_required()
         self._advanced = False
         try:
@@ -372,10 +263,10 @@ class AppConnection(JoinedProtocol):
             return
         elif self.transport.is_closing():
             self.transport.abort()
+        elif self._place.is_behind:
+            return  # the awaited bytes may be there, and this node is late
         elif self._phase == "body" and self._is_not_read():
             self._await("body", BODY_S)
-        elif self._unparsed:
-            return  # the head may be complete, and this node is late
         elif self._phase == "head" and self._head_bytes == 0:
             self._close()
         else:
@@ -383,7 +274,7 @@ class AppConnection(JoinedProtocol):
             self._refuse(Problem("request-timeout", detail))
 
     def _fail(self, problem: Problem) -> NoReturn:
-        """Stop the parser from one of its callbacks. `_take` then answers the problem."""
+        """Stop the parser from one of its callbacks. `data_received` then answers the problem."""
         self._fault = problem
         raise ValueError(problem.detail)
 
@@ -392,7 +283,7 @@ class AppConnection(JoinedProtocol):
 
     def _is_not_read(self) -> bool:
         """Return True if the body is missing because this node does not read it."""
-        return self.flow.read_paused or bool(self._unparsed) or self.cycle.waiting_for_100_continue
+        return self.flow.read_paused or self.cycle.waiting_for_100_continue
 
     def _refuse(self, problem: Problem) -> None:
         """Answer with a problem and close the connection.
@@ -472,7 +363,6 @@ class AppServer(uvicorn.Server):
         self._listener = listener
         self._tls = tls
         self._stopping = asyncio.Event()
-        self._parsing = Parsing()
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -489,6 +379,7 @@ class AppServer(uvicorn.Server):
             tls=self._tls,
             handshake_s=HANDSHAKE_S,
             close_s=ANSWER_S,
+            reading=ReadTurns(),
             refusal=raw_answer(_REFUSAL),
         )
         acceptor.start()
@@ -512,7 +403,7 @@ class AppServer(uvicorn.Server):
         self._stopping.set()
 
     def _connection(self, place: ConnectionPlace) -> AppConnection:
-        return AppConnection(self.config, self.server_state, place, self._parsing)
+        return AppConnection(self.config, self.server_state, place)
 
     def _connections_max(self) -> int:
         http = self._service.node.config.http

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import random
+import socket
 import ssl
 import time
 from collections import OrderedDict, defaultdict, deque
@@ -54,6 +55,7 @@ from node.shell.accepting import (
     Acceptor,
     ConnectionPlace,
     Pace,
+    ReadTurns,
     bind,
     descriptors_max,
     notice_silence,
@@ -297,6 +299,7 @@ class PeerNetwork:
         self._late: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._rests: dict[bytes, float] = {}
+        self._reading = ReadTurns()
         self._paces: dict[bytes, Pace] = {}
         self._accepted_from: dict[bytes, list[asyncio.Task[None]]] = {}
         self._diallers: dict[bytes, asyncio.Task[None]] = {}
@@ -328,6 +331,7 @@ class PeerNetwork:
             tls=lambda: self._context,
             handshake_s=self._limits.handshake_timeout_s,
             close_s=self._limits.close_s,
+            reading=self._reading,
         )
         self._server.start()
         for line in self._lines.values():
@@ -525,12 +529,7 @@ class PeerNetwork:
         address, connection = await line.route.connect(self._names, timeout_s=patience_s)
         async with asyncio.timeout(patience_s):
             try:
-                reader, writer = await asyncio.open_connection(
-                    sock=connection,
-                    ssl=line.context,
-                    server_hostname="",
-                    ssl_shutdown_timeout=self._limits.close_s,
-                )
+                reader, writer = await self._streams(connection, line.context)
             except BaseException:
                 line.route.failed(address)
                 raise
@@ -558,6 +557,22 @@ class PeerNetwork:
                 abort(writer)
                 raise
         return reader, writer
+
+    async def _streams(
+        self, connection: socket.socket, context: ssl.SSLContext
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Begin TLS on a connection that this node has dialled. Raises OSError."""
+        reader = asyncio.StreamReader()
+        protocol = asyncio.StreamReaderProtocol(reader)
+        transport = await self._reading.open(
+            connection,
+            protocol,
+            place=None,
+            tls=context,
+            handshake_s=2 * self._limits.handshake_timeout_s,  # the caller's limit comes first
+            close_s=self._limits.close_s,
+        )
+        return reader, asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
 
     def _hello(self, purpose: Purpose) -> Hello:
         return Hello(

@@ -10,6 +10,7 @@ accepts here, by these rules:
    port is full, a new connection replaces a waiting one: the oldest of the source address that has
    the most. So silent connections keep nobody out.
 3. If every connection is being served, a new one is refused.
+4. The connections of a port read piece by piece, in turns (`ReadTurns`).
 """
 
 import asyncio
@@ -17,8 +18,13 @@ import contextlib
 import resource
 import socket
 import ssl
+import time
+from asyncio import sslproto
+from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias, cast
+
+import uvloop
 
 from node.errors import cannot_listen
 
@@ -90,6 +96,7 @@ class ConnectionPlace:
     transport: None until the connection is open. served: True once a client with a token was
     served. has_asked: True once a request without one came. turn: for which such a request waits;
     False is its result if the connection ends first. is_over: True once the connection has ended.
+    is_behind: True while bytes that have arrived wait for their turn.
     """
 
     def __init__(self, places: "Places", connection: socket.socket, source: str) -> None:
@@ -101,6 +108,7 @@ class ConnectionPlace:
         self.has_asked = False
         self.turn: asyncio.Future[bool] | None = None
         self.is_over = False
+        self.is_behind = False
 
     @contextlib.contextmanager
     def serving(self) -> Iterator[None]:
@@ -183,7 +191,7 @@ class Places:
         self._taken.discard(place)
 
 
-ProtocolFactory: TypeAlias = Callable[[ConnectionPlace], asyncio.BaseProtocol]
+ProtocolFactory: TypeAlias = Callable[[ConnectionPlace], asyncio.Protocol]
 
 
 class Acceptor:
@@ -198,13 +206,14 @@ class Acceptor:
         tls: Callable[[], ssl.SSLContext | None],
         handshake_s: float,
         close_s: float,
+        reading: "ReadTurns",
         refusal: bytes = b"",
     ) -> None:
         """Prepare to accept; `start` begins.
 
         places_max: returns the limit of connections. tls: returns the next connection's context.
-        handshake_s, close_s: longest time of a TLS handshake, and of its end. refusal: sent to a
-        connection without a place, if there is no TLS.
+        handshake_s, close_s: longest time of a TLS handshake, and of its end. reading: the turns
+        of its connections. refusal: sent to a connection without a place, if there is no TLS.
         """
         self._listener = listener
         self._make_protocol = make_protocol
@@ -212,6 +221,7 @@ class Acceptor:
         self._tls = tls
         self._handshake_s = handshake_s
         self._close_s = close_s
+        self._reading = reading
         self._refusal = refusal
         self._opening: dict[asyncio.Task[None], socket.socket] = {}
         self._loop = asyncio.get_running_loop()
@@ -273,14 +283,14 @@ class Acceptor:
 
     async def _open(self, connection: socket.socket, place: ConnectionPlace) -> None:
         """Make the connection's transport, under TLS after the handshake."""
-        tls = self._tls()
         try:
-            await self._loop.connect_accepted_socket(
-                lambda: self._make_protocol(place),
+            await self._reading.open(
                 connection,
-                ssl=tls,
-                ssl_handshake_timeout=None if tls is None else self._handshake_s,
-                ssl_shutdown_timeout=None if tls is None else self._close_s,
+                self._make_protocol(place),
+                place=place,
+                tls=self._tls(),
+                handshake_s=self._handshake_s,
+                close_s=self._close_s,
             )
         except OSError:
             # There is nothing to say of a stranger that does not finish its handshake.
@@ -362,3 +372,209 @@ class Pace:
     def spend(self, now_s: float, cost_s: float) -> None:
         """Count a piece of work, cost_s ≥ 0. An idle time before it earns nothing."""
         self._paid_s = max(self._paid_s, now_s) + cost_s
+
+
+# Turns in which connections read.
+#
+# Everybody can send bytes that are slow to read: tiny TLS records, chunks or trailers. The loop
+# reads megabytes of one connection at a time. That took seconds, and a leader lost its term. So the
+# turns lie below TLS, and count the time of decrypting and parsing together.
+
+PIECE_BYTES = 32 * 1024
+"""Limit of the bytes that a connection reads at a time. The slowest ones take some 6 ms."""
+
+SHORT_BYTES = 2 * 1024
+"""Pieces up to this size have turns of their own. Heartbeats and most requests are that short."""
+
+READING_BURST_S = 0.02
+"""Seconds for which the connections of a port may read without a pause."""
+
+PIECE_S_MAX = 0.02
+"""Limit of the seconds that count for one piece. If it took longer, something else delayed it."""
+
+
+class ReadTurns:
+    """The turns of some connections. Together they read for at most half of the event loop's time.
+
+    Four kinds of pieces take turns: short and long ones, of connections that were served and of
+    others. Within a kind the source addresses take turns, and then their connections. A connection
+    whose piece waits reads no more.
+
+    Invariant: while a piece waits, `_go_on` is due or runs.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
+        self._clock = clock
+        self._pace = Pace(READING_BURST_S)
+        self._waiting: dict[tuple[bool, bool], dict[str, deque[_Reader]]] = {}
+        self.buffer = memoryview(bytearray(PIECE_BYTES))
+
+    async def open(
+        self,
+        connection: socket.socket,
+        protocol: asyncio.Protocol,
+        *,
+        place: ConnectionPlace | None,
+        tls: ssl.SSLContext | None,
+        handshake_s: float,
+        close_s: float,
+    ) -> asyncio.Transport:
+        """Give a connection to its protocol, under TLS after the handshake. Raises OSError.
+
+        place: of an accepted connection, None if this node has dialled. handshake_s, close_s:
+        longest time of a TLS handshake, and of its end. Returns the protocol's transport.
+        """
+        loop = asyncio.get_running_loop()
+        if tls is None:
+            reader = _Reader(self, protocol, place)
+            await loop.connect_accepted_socket(lambda: reader, connection)
+            return cast("asyncio.Transport", reader.transport)
+        # No public interface puts a protocol between a socket and its TLS.
+        kind: Any = vars(uvloop.loop if isinstance(loop, uvloop.Loop) else sslproto)["SSLProtocol"]
+        has_shaken_hands = loop.create_future()
+        secured = kind(
+            *(loop, protocol, tls, has_shaken_hands),
+            server_side=place is not None,
+            ssl_handshake_timeout=handshake_s,
+            ssl_shutdown_timeout=close_s,
+        )
+        transport = secured._get_app_transport()
+        transport.set_read_buffer_limits(high=PIECE_BYTES)  # else a pause gathers many pieces
+        try:
+            await loop.connect_accepted_socket(lambda: _Reader(self, secured, place), connection)
+            await has_shaken_hands
+        except BaseException:
+            has_shaken_hands.cancel()
+            transport.abort()
+            raise
+        return cast("asyncio.Transport", transport)
+
+    def add(self, reader: "_Reader", size_bytes: int) -> None:
+        """Let a connection take the piece that is in `buffer`, now or in its turn."""
+        if not self._waiting:
+            began_s = self._clock()
+            if not self._pace.wait_s(began_s):
+                reader.take(self.buffer[:size_bytes])
+                self._count(began_s)
+                return
+            asyncio.get_running_loop().call_soon(self._go_on)
+        reader.keep(bytes(self.buffer[:size_bytes]))
+        place = reader.place
+        kind = (place is None or place.served, size_bytes <= SHORT_BYTES)
+        sources = self._waiting.setdefault(kind, {})
+        sources.setdefault("" if place is None else place.source, deque()).append(reader)
+
+    def _go_on(self) -> None:
+        while self._waiting:
+            began_s = self._clock()
+            if wait_s := self._pace.wait_s(began_s):
+                asyncio.get_running_loop().call_later(wait_s + READING_BURST_S / 4, self._go_on)
+                return
+            self._next().take_kept()
+            self._count(began_s)
+
+    def _next(self) -> "_Reader":
+        """Return the connection whose turn it is. Its kind and its source go to the end."""
+        kind = next(iter(self._waiting))
+        sources = self._waiting.pop(kind)
+        source = next(iter(sources))
+        readers = sources.pop(source)
+        reader = readers.popleft()
+        if readers:
+            sources[source] = readers
+        if sources:
+            self._waiting[kind] = sources
+        return reader
+
+    def _count(self, began_s: float) -> None:
+        self._pace.spend(began_s, 2 * min(self._clock() - began_s, PIECE_S_MAX))
+
+
+class _Reader(asyncio.BufferedProtocol):
+    """The protocol of a socket, which passes its pieces on to the real protocol in their turns."""
+
+    transport: Any
+
+    def __init__(self, reading: ReadTurns, protocol: Any, place: ConnectionPlace | None) -> None:
+        self._reading = reading
+        self._protocol = protocol
+        self._is_tls = not isinstance(protocol, asyncio.Protocol)
+        self._kept = b""
+        self.place = place
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = _Pausable(transport)
+        if self.place is not None:
+            self.place.transport = self.transport  # so it can be cut while its piece waits
+        self._protocol.connection_made(self.transport)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._kept = b""
+        self._protocol.connection_lost(exc)
+
+    def eof_received(self) -> Any:
+        return self._protocol.eof_received()
+
+    def pause_writing(self) -> None:
+        self._protocol.pause_writing()
+
+    def resume_writing(self) -> None:
+        self._protocol.resume_writing()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._reading.buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        self._reading.add(self, nbytes)
+
+    def take(self, piece: bytes | memoryview) -> None:
+        """Pass a piece on."""
+        if self._is_tls:
+            self._protocol.get_buffer(len(piece))[: len(piece)] = piece
+            self._protocol.buffer_updated(len(piece))
+        else:
+            self._protocol.data_received(bytes(piece))
+
+    def keep(self, piece: bytes) -> None:
+        """Keep a piece until its turn, and read no more."""
+        self._kept = piece
+        self.transport.pause_reading()
+        if self.place is not None:
+            self.place.is_behind = True
+
+    def take_kept(self) -> None:
+        """Pass the kept piece on, and read again. A fault ends only this connection."""
+        piece, self._kept = self._kept, b""
+        if self.place is not None:
+            self.place.is_behind = False
+        try:
+            if not self.transport.is_closing():
+                self.take(piece)
+                self.transport.resume_reading()
+        except Exception as error:  # noqa: BLE001 - the loop does the same for a piece that it reads
+            self.transport.abort()
+            loop = asyncio.get_running_loop()
+            loop.call_exception_handler({"message": "a piece was not read", "exception": error})
+
+
+class _Pausable:
+    """A transport that its reader and its protocol both pause. It reads if neither does."""
+
+    def __init__(self, transport: Any) -> None:
+        self._transport = transport
+        self._pauses = 0
+        self.write = transport.write
+        self.is_closing = transport.is_closing
+
+    def pause_reading(self) -> None:
+        self._pauses += 1
+        if self._pauses == 1 and not self.is_closing():
+            self._transport.pause_reading()
+
+    def resume_reading(self) -> None:
+        self._pauses -= 1
+        if self._pauses == 0 and not self.is_closing():
+            self._transport.resume_reading()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._transport, name)

@@ -21,13 +21,10 @@ from node.http.server import (
     HEAD_S,
     HEADERS_MAX,
     IDLE_S,
-    PARSING_BURST_S,
     PART_BYTES_MIN,
-    PIECE_BYTES,
     PIPELINED_MAX,
     SMALL_PARTS_MAX,
     AppConnection,
-    Parsing,
 )
 from node.shell.accepting import Places
 
@@ -39,13 +36,13 @@ Scene = Callable[["Client"], Awaitable[None]]
 class Client:
     """One client; `after` lets time pass for its connection alone."""
 
-    def __init__(self, app: Any, parsing: Parsing | None = None, source: str = "here") -> None:
+    def __init__(self, app: Any) -> None:
         config = uvicorn.Config(app, lifespan="off", log_config=None, ws="none")
-        place = Places().take(None, source, places_max=1)  # type: ignore[arg-type]
+        place = Places().take(None, "here", places_max=1)  # type: ignore[arg-type]
         assert place is not None
         self.transport = Connection()
         self._state = ServerState()
-        self.connection = AppConnection(config, self._state, place, parsing or Parsing(lambda: 0.0))
+        self.connection = AppConnection(config, self._state, place)
         self.connection.connection_made(self.transport)
         self._now_s = asyncio.get_running_loop().time()
 
@@ -408,124 +405,11 @@ def test_an_address_that_is_none_is_refused(address: str) -> None:
     play(scene)
 
 
-class SlowParsing:
-    """Turns in which each piece takes a whole burst. pieces: the sources of those parsed so far."""
+def test_a_request_that_waits_for_its_turn_to_be_read_is_not_late() -> None:
+    async def scene(client: Client) -> None:
+        client.connection._place.is_behind = True
+        assert not client.after(HEAD_S + ONE_MORE_S)
+        client.connection._place.is_behind = False
+        assert client.after(HEAD_S + ONE_MORE_S)
 
-    def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.pieces: list[str] = []
-        self._paused_s = 0.0
-        self.parsing = Parsing(lambda: len(self.pieces) * PARSING_BURST_S * 1.5 + self._paused_s)
-        take = AppConnection._take
-
-        def noted(connection: AppConnection, data: bytes) -> None:
-            self.pieces.append(connection._place.source)
-            if data == b"fault":
-                raise RuntimeError("a fault of this node")
-            take(connection, data)
-
-        monkeypatch.setattr(AppConnection, "_take", noted)
-
-    async def until(self, count: int) -> None:
-        """End one pause after the other until so many pieces are parsed."""
-        while (before := len(self.pieces)) < count:
-            self._paused_s += PARSING_BURST_S * 1.5
-            async with asyncio.timeout(30):
-                while len(self.pieces) == before:
-                    await asyncio.sleep(0.001)
-
-
-@pytest.mark.parametrize("source", ["other", "flood"], ids=["own address", "behind one proxy"])
-def test_floods_are_parsed_piece_by_piece_and_a_short_request_passes_them(
-    source: str,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def scene() -> None:
-        slow = SlowParsing(monkeypatch)
-        floods = [Client(deaf, slow.parsing, "flood") for _ in range(5)]
-        other = Client(hello, slow.parsing, source)
-        for each in floods:
-            await each.say(POST + "a" * 3 * PIECE_BYTES)
-        await other.say(GET)
-        assert slow.pieces == ["flood"]
-        assert not any(each.transport.is_reading() for each in floods)
-        await slow.until(3)
-        await other.wait()
-        assert slow.pieces == ["flood", "flood", source] and other.answers.endswith(b"hello")
-        await slow.until(5 * 4 + 1)
-        for each in floods:
-            await each.wait()
-            assert each.transport.is_reading() and not each.answers
-            await each.end()
-
-    node_loop.run(scene())
-
-
-def test_a_connection_that_ends_or_fails_while_it_waits_holds_up_no_other(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def scene() -> None:
-        slow = SlowParsing(monkeypatch)
-        faults: list[str] = []
-        asyncio.get_running_loop().set_exception_handler(lambda _, it: faults.append(it["message"]))
-        first, gone, failing, last = (Client(hello, slow.parsing) for _ in range(4))
-        for each, said in ((first, GET), (gone, GET), (failing, "fault"), (last, GET)):
-            await each.say(said)
-        gone.connection.connection_lost(None)
-        await slow.until(3)
-        await last.wait()
-        assert last.answers.endswith(b"hello") and not gone.answers
-        assert (failing.transport.done, faults) == (["aborted"], ["parsing failed"])
-
-    node_loop.run(scene())
-
-
-def test_the_end_of_a_connections_turns_does_not_end_the_pause_for_an_unread_body(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def stuck(scope: Any, receive: Any, send: Any) -> None:
-        await asyncio.Event().wait()
-
-    async def scene() -> None:
-        slow = SlowParsing(monkeypatch)
-        client = Client(stuck, slow.parsing)
-        await client.say(POST + "a" * 6 * PIECE_BYTES)
-        await slow.until(7)
-        assert not client.transport.is_reading()
-        await client.end()
-
-    node_loop.run(scene())
-
-
-def test_a_request_that_waits_for_its_turn_is_not_late(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def scene() -> None:
-        slow = SlowParsing(monkeypatch)
-        client = Client(hello, slow.parsing)
-        client.connection.data_received(GET.encode())
-        await client.say(GET)
-        assert client.answers.count(b"hello") == 1
-        assert not client.after(IDLE_S + ONE_MORE_S)
-        await slow.until(2)
-        await client.wait()
-        assert client.answers.count(b"hello") == 2
-
-    node_loop.run(scene())
-
-
-def test_no_timer_for_idle_connections_runs_once_a_waiting_request_has_begun(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    async def answers_only_get(scope: Any, receive: Any, send: Any) -> None:
-        await (hello if scope["method"] == "GET" else deaf)(scope, receive, send)
-
-    async def scene() -> None:
-        slow = SlowParsing(monkeypatch)
-        client = Client(answers_only_get, slow.parsing)
-        client.connection.data_received(GET.encode())
-        await client.say(POST)
-        assert client.connection.timeout_keep_alive_task is not None
-        await slow.until(2)
-        await client.wait()
-        assert client.connection.timeout_keep_alive_task is None
-        await client.end()
-
-    node_loop.run(scene())
+    play(scene)

@@ -17,7 +17,6 @@ class Connection(asyncio.Transport):
     def __init__(self) -> None:
         super().__init__()
         self.done: list[bytes | str] = []
-        self._is_paused = False
 
     def write(self, data: Any) -> None:
         self.done.append(bytes(data))
@@ -32,13 +31,10 @@ class Connection(asyncio.Transport):
         return "closed" in self.done or "aborted" in self.done
 
     def pause_reading(self) -> None:
-        self._is_paused = True
+        """Nothing is read here."""
 
     def resume_reading(self) -> None:
-        self._is_paused = False
-
-    def is_reading(self) -> bool:
-        return not self._is_paused
+        """Nor here."""
 
 
 async def hello(scope: Any, receive: Any, send: Any) -> None:

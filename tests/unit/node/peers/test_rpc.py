@@ -641,7 +641,12 @@ async def test_requests_that_arrive_together_begin_a_few_at_a_time() -> None:
 @on_the_products_loop
 async def test_all_connections_of_a_peer_share_one_pace(monkeypatch: pytest.MonkeyPatch) -> None:
     spent: list[tuple[Pace, float]] = []
-    monkeypatch.setattr(Pace, "spend", lambda pace, _, cost_s: spent.append((pace, cost_s)))
+
+    class Noted(Pace):
+        def spend(self, now_s: float, cost_s: float) -> None:
+            spent.append((self, cost_s))
+
+    monkeypatch.setattr("node.peers.network.Pace", Noted)
     async with consumer_and_provider() as (a, b, _):
         for _ in range(2):
             await answer(a, b, "nothing", bytes(REQUEST_BYTES_MAX // 2))

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import node_loop
 import pytest
 
-from node.shell.accepting import Acceptor, ConnectionPlace, Places, _source, bind
+from node.shell.accepting import Acceptor, ConnectionPlace, Places, ReadTurns, _source, bind
 
 
 @pytest.fixture
@@ -99,6 +99,7 @@ def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
             tls=lambda: None,
             handshake_s=1.0,
             close_s=1.0,
+            reading=ReadTurns(),
         )
         acceptor.start()
         with socket.create_connection(listener.getsockname()):
@@ -129,6 +130,7 @@ def test_a_connection_that_comes_as_the_port_closes_is_closed_too() -> None:
             tls=lambda: None,
             handshake_s=1.0,
             close_s=1.0,
+            reading=ReadTurns(),
         )
         acceptor.start()
         with socket.create_connection(listener.getsockname()) as client:

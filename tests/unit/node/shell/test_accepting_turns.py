@@ -1,0 +1,199 @@
+"""`node.shell.accepting`: connections read piece by piece, in turns, with and without TLS."""
+
+import asyncio
+import socket
+import ssl
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+
+import node_loop
+import pytest
+
+from ledger.signatures import Signer
+from node.peers.tls import make_context
+from node.shell.accepting import (
+    PIECE_BYTES,
+    PIECE_S_MAX,
+    SHORT_BYTES,
+    ConnectionPlace,
+    Places,
+    ReadTurns,
+)
+
+
+class Taker(asyncio.Protocol):
+    """One connection. other: the socket at its other end."""
+
+    def __init__(self, port: "Port", name: str, other: socket.socket, place: ConnectionPlace):
+        self.port, self.name, self.other, self.place = port, name, other, place
+        self.taken = b""
+        self.is_lost = False
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self.transport = transport
+
+    def connection_lost(self, _: Exception | None) -> None:
+        self.is_lost = True
+
+    def data_received(self, data: bytes) -> None:
+        self.port.pieces.append(self.name)
+        self.port.now_s += PIECE_S_MAX
+        self.taken += data
+        if data == b"fault":
+            raise RuntimeError("a fault of this node")
+
+    async def send(self, data: bytes) -> None:
+        """Send bytes, and wait until the first piece was taken or waits."""
+        self.other.sendall(data)
+        await until(lambda: self.place.is_behind or bool(self.taken))
+
+
+class Port:
+    """Turns by a clock of their own, in which each piece is slow. pieces: names of their takers."""
+
+    def __init__(self) -> None:
+        self.now_s = 0.0
+        self.pieces: list[str] = []
+        self.turns = ReadTurns(lambda: self.now_s)
+        self.takers: list[Taker] = []
+
+    async def connect(self, name: str, source: str = "here", *, served: bool = False) -> Taker:
+        own, other = socket.socketpair()
+        place = Places().take(own, source, places_max=1)
+        assert place is not None
+        place.served = served
+        self.takers.append(taker := Taker(self, name, other, place))
+        await self.turns.open(own, taker, place=place, tls=None, handshake_s=1, close_s=1)
+        return taker
+
+    async def go_on(self, count: int) -> None:
+        """End one pause after the other until so many pieces are taken."""
+        while (before := len(self.pieces)) < count:
+            self.now_s += PIECE_S_MAX * 1.001
+            await until(lambda: len(self.pieces) > before)
+
+
+@asynccontextmanager
+async def busy_port() -> AsyncIterator[Port]:
+    """Give a port that has just used up its time."""
+    port = Port()
+    for _ in range(2):
+        await (await port.connect("first")).send(b"x")
+    port.pieces.clear()
+    try:
+        yield port
+    finally:
+        for each in port.takers:
+            each.transport.abort()
+            each.other.close()
+        await until(lambda: all(each.is_lost for each in port.takers))
+
+
+async def until(holds: Callable[[], bool]) -> None:
+    async with asyncio.timeout(30):
+        while not holds():
+            await asyncio.sleep(0.001)
+
+
+LONG = bytes(SHORT_BYTES + 1)
+
+
+@pytest.mark.parametrize(
+    ("source", "served", "data"),
+    [("other", False, LONG), ("here", True, LONG), ("here", False, b"short")],
+    ids=["another address", "a token", "a short request"],
+)
+def test_a_connection_passes_a_flood(source: str, served: bool, data: bytes) -> None:
+    async def scene() -> None:
+        async with busy_port() as port:
+            for _ in range(4):
+                await (await port.connect("flood")).send(LONG)
+            await (await port.connect("app", source, served=served)).send(data)
+            assert port.pieces == []
+            await port.go_on(5)
+            assert port.pieces == ["flood", "app", "flood", "flood", "flood"]
+
+    node_loop.run(scene())
+
+
+def test_bytes_that_wait_arrive_whole_and_before_the_end() -> None:
+    async def scene() -> None:
+        async with busy_port() as port:
+            taker, data = await port.connect("app"), bytes(range(256)) * (3 * PIECE_BYTES // 256)
+            await taker.send(data)
+            taker.other.close()
+            await port.go_on(3)
+            await until(lambda: taker.is_lost)
+            assert taker.taken == data and not taker.place.is_behind
+
+    node_loop.run(scene())
+
+
+def test_a_turn_does_not_end_the_pause_that_a_protocol_wants() -> None:
+    async def scene() -> None:
+        async with busy_port() as port:
+            taker = await port.connect("app")
+            await taker.send(LONG)
+            taker.transport.pause_reading()
+            await port.go_on(1)
+            assert not taker.transport.is_reading()
+            taker.transport.resume_reading()
+            assert taker.transport.is_reading()
+
+    node_loop.run(scene())
+
+
+def test_a_connection_that_is_cut_or_fails_while_it_waits_holds_up_no_other() -> None:
+    async def scene() -> None:
+        faults: list[str] = []
+        asyncio.get_running_loop().set_exception_handler(lambda _, it: faults.append(it["message"]))
+        async with busy_port() as port:
+            cut, failing, last = [await port.connect(name) for name in ("cut", "failing", "last")]
+            for each, data in ((cut, b"x"), (failing, b"fault"), (last, b"x")):
+                await each.send(data)
+            cut.place.cut()
+            await until(lambda: cut.is_lost)
+            await port.go_on(2)
+            assert (port.pieces, faults) == (["failing", "last"], ["a piece was not read"])
+            assert failing.is_lost and not last.is_lost
+
+    node_loop.run(scene())
+
+
+@pytest.mark.parametrize("run", [node_loop.run, asyncio.run], ids=["uvloop", "asyncio"])
+@pytest.mark.parametrize("has_dialled", [False, True])
+def test_the_turns_count_the_bytes_of_tiny_records_before_they_are_decrypted(
+    has_dialled: bool, run: Callable[..., None]
+) -> None:
+    count, seed = 6_000, bytes(32)
+    keys = [Signer(seed).public_key]
+    sizes: list[int] = []
+
+    class Counted(ReadTurns):
+        def add(self, reader: object, size_bytes: int) -> None:
+            sizes.append(size_bytes)
+            super().add(reader, size_bytes)  # type: ignore[arg-type]
+
+    def flood(other: socket.socket) -> ssl.SSLSocket:
+        context = make_context(seed, keys, server=has_dialled)
+        secured = context.wrap_socket(other, server_side=has_dialled)
+        for _ in range(count):
+            secured.send(b"a")
+        return secured
+
+    async def scene() -> None:
+        own, other = socket.socketpair()
+        place = None if has_dialled else Places().take(own, "here", places_max=1)
+        tls, reader = make_context(seed, keys, server=not has_dialled), asyncio.StreamReader()
+        protocol = asyncio.StreamReaderProtocol(reader)
+        transport, secured = await asyncio.gather(
+            Counted().open(own, protocol, place=place, tls=tls, handshake_s=30, close_s=1),
+            asyncio.to_thread(flood, other),
+        )
+        assert await reader.readexactly(count) == b"a" * count
+        transport.abort()
+        await reader.read()
+        secured.close()
+
+    run(scene())
+    assert sum(sizes) > 20 * count and max(sizes) <= PIECE_BYTES
