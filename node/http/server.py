@@ -263,7 +263,7 @@ class AppConnection(JoinedProtocol):
             return
         elif self.transport.is_closing():
             self.transport.abort()
-        elif self._place.is_behind:
+        elif self._place.is_behind and now_s < self._due_s + BODY_S:
             return  # the awaited bytes may be there, and this node is late
         elif self._phase == "body" and self._is_not_read():
             self._await("body", BODY_S)

@@ -529,7 +529,9 @@ class PeerNetwork:
         address, connection = await line.route.connect(self._names, timeout_s=patience_s)
         async with asyncio.timeout(patience_s):
             try:
-                reader, writer = await self._streams(connection, line.context)
+                reader, writer = await _streams(
+                    connection, line.context, self._reading, self._limits
+                )
             except BaseException:
                 line.route.failed(address)
                 raise
@@ -557,22 +559,6 @@ class PeerNetwork:
                 abort(writer)
                 raise
         return reader, writer
-
-    async def _streams(
-        self, connection: socket.socket, context: ssl.SSLContext
-    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Begin TLS on a connection that this node has dialled. Raises OSError."""
-        reader = asyncio.StreamReader()
-        protocol = asyncio.StreamReaderProtocol(reader)
-        transport = await self._reading.open(
-            connection,
-            protocol,
-            place=None,
-            tls=context,
-            handshake_s=2 * self._limits.handshake_timeout_s,  # the caller's limit comes first
-            close_s=self._limits.close_s,
-        )
-        return reader, asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
 
     def _hello(self, purpose: Purpose) -> Hello:
         return Hello(
@@ -909,12 +895,7 @@ async def ask_stranger(
     try:
         async with asyncio.timeout(timeout_s):
             _, connection = await Route(address).connect(names, timeout_s=timeout_s)
-            reader, writer = await asyncio.open_connection(
-                sock=connection,
-                ssl=context,
-                server_hostname="",
-                ssl_shutdown_timeout=limits.close_s,
-            )
+            reader, writer = await _streams(connection, context, ReadTurns(), limits)
             try:
                 writer.write(frame_of(FrameType.HELLO, hello))
                 kind, payload = await read_frame(reader, bytes_max=HELLO_BYTES_MAX)
@@ -930,6 +911,23 @@ async def ask_stranger(
         raise
     except (OSError, asyncio.IncompleteReadError, UnicodeError, ConfigInvalid, Malformed) as error:
         raise PeerUnavailable(f"{address}: {error}") from None
+
+
+async def _streams(
+    connection: socket.socket, context: ssl.SSLContext, reading: ReadTurns, limits: PeerLimits
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Begin TLS on a connection that this node has dialled. Raises OSError."""
+    reader = asyncio.StreamReader()
+    protocol = asyncio.StreamReaderProtocol(reader)
+    transport = await reading.open(
+        connection,
+        protocol,
+        place=None,
+        tls=context,
+        handshake_s=2 * limits.handshake_timeout_s,  # a dialler's own limit comes first
+        close_s=limits.close_s,
+    )
+    return reader, asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
 
 
 async def _answer(client: RpcClient, method: str, body: bytes, timeout_s: float) -> bytes:

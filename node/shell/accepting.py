@@ -380,34 +380,39 @@ class Pace:
 # reads megabytes of one connection at a time. That took seconds, and a leader lost its term. So the
 # turns lie below TLS, and count the time of decrypting and parsing together.
 
-PIECE_BYTES = 32 * 1024
-"""Limit of the bytes that a connection reads at a time. The slowest ones take some 6 ms."""
+FREE_PIECE_BYTES = 256 * 1024
+"""Limit of the bytes that a connection reads at a time. Tiny TLS records make that some 40 ms."""
 
-SHORT_BYTES = 2 * 1024
-"""Pieces up to this size have turns of their own. Heartbeats and most requests are that short."""
+PIECE_BYTES = 32 * 1024
+"""The same limit while others wait for their turn."""
+
+SHORT_BYTES = 1_024
+"""Size of a short piece. Heartbeats and most requests are that short."""
 
 READING_BURST_S = 0.02
 """Seconds for which the connections of a port may read without a pause."""
 
-PIECE_S_MAX = 0.02
+PIECE_S_MAX = 0.05
 """Limit of the seconds that count for one piece. If it took longer, something else delayed it."""
 
 
 class ReadTurns:
-    """The turns of some connections. Together they read for at most half of the event loop's time.
+    """The turns of the connections of one port. After a burst, they pause as long as they read.
 
-    Four kinds of pieces take turns: short and long ones, of connections that were served and of
-    others. Within a kind the source addresses take turns, and then their connections. A connection
-    whose piece waits reads no more.
+    A connection is known if it was served, or if this node has dialled it. Its short pieces need no
+    turn, so heartbeats never wait. Three kinds of pieces take turns: long pieces of known
+    connections, and short and long pieces of others. Within a kind the source addresses take turns,
+    and then their connections. A connection whose piece waits reads no more.
 
+    waiting: the connections whose pieces wait, by kind and source, the next one first.
     Invariant: while a piece waits, `_go_on` is due or runs.
     """
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self._clock = clock
         self._pace = Pace(READING_BURST_S)
-        self._waiting: dict[tuple[bool, bool], dict[str, deque[_Reader]]] = {}
-        self.buffer = memoryview(bytearray(PIECE_BYTES))
+        self.waiting: dict[tuple[bool, bool], dict[str, deque[_Reader]]] = {}
+        self._buffer = memoryview(bytearray(FREE_PIECE_BYTES))
 
     async def open(
         self,
@@ -426,7 +431,7 @@ class ReadTurns:
         """
         loop = asyncio.get_running_loop()
         if tls is None:
-            reader = _Reader(self, protocol, place)
+            reader = _Reader(self, protocol, place, self._buffer)
             await loop.connect_accepted_socket(lambda: reader, connection)
             return cast("asyncio.Transport", reader.transport)
         # No public interface puts a protocol between a socket and its TLS.
@@ -439,33 +444,39 @@ class ReadTurns:
             ssl_shutdown_timeout=close_s,
         )
         transport = secured._get_app_transport()
-        transport.set_read_buffer_limits(high=PIECE_BYTES)  # else a pause gathers many pieces
+        # TLS keeps what comes with its handshake or during a pause, and decrypts it outside a turn.
+        # So it gets one short piece then, and stops the socket at its first byte.
+        transport.set_read_buffer_limits(high=1)
+        reader = _SecuredReader(self, secured, place, secured.get_buffer(FREE_PIECE_BYTES))
         try:
-            await loop.connect_accepted_socket(lambda: _Reader(self, secured, place), connection)
+            await loop.connect_accepted_socket(lambda: reader, connection)
             await has_shaken_hands
+            if transport.get_extra_info("ssl_object") is None:
+                raise ConnectionResetError("the connection was cut in its handshake")
         except BaseException:
             has_shaken_hands.cancel()
             transport.abort()
             raise
+        reader.takes_at_once = transport.is_reading
         return cast("asyncio.Transport", transport)
 
     def add(self, reader: "_Reader", size_bytes: int) -> None:
-        """Let a connection take the piece that is in `buffer`, now or in its turn."""
-        if not self._waiting:
+        """Let a connection take the piece that it has just read, now or in its turn."""
+        if not self.waiting:
             began_s = self._clock()
             if not self._pace.wait_s(began_s):
-                reader.take(self.buffer[:size_bytes])
+                reader.take(size_bytes)
                 self._count(began_s)
                 return
             asyncio.get_running_loop().call_soon(self._go_on)
-        reader.keep(bytes(self.buffer[:size_bytes]))
+        reader.keep(size_bytes)
         place = reader.place
-        kind = (place is None or place.served, size_bytes <= SHORT_BYTES)
-        sources = self._waiting.setdefault(kind, {})
+        kind = (place is None or place.served, size_bytes < SHORT_BYTES)
+        sources = self.waiting.setdefault(kind, {})
         sources.setdefault("" if place is None else place.source, deque()).append(reader)
 
     def _go_on(self) -> None:
-        while self._waiting:
+        while self.waiting:
             began_s = self._clock()
             if wait_s := self._pace.wait_s(began_s):
                 asyncio.get_running_loop().call_later(wait_s + READING_BURST_S / 4, self._go_on)
@@ -475,15 +486,15 @@ class ReadTurns:
 
     def _next(self) -> "_Reader":
         """Return the connection whose turn it is. Its kind and its source go to the end."""
-        kind = next(iter(self._waiting))
-        sources = self._waiting.pop(kind)
+        kind = next(iter(self.waiting))
+        sources = self.waiting.pop(kind)
         source = next(iter(sources))
         readers = sources.pop(source)
         reader = readers.popleft()
         if readers:
             sources[source] = readers
         if sources:
-            self._waiting[kind] = sources
+            self.waiting[kind] = sources
         return reader
 
     def _count(self, began_s: float) -> None:
@@ -491,16 +502,22 @@ class ReadTurns:
 
 
 class _Reader(asyncio.BufferedProtocol):
-    """The protocol of a socket, which passes its pieces on to the real protocol in their turns."""
+    """The protocol of a socket, which passes its pieces on to the real protocol in their turns.
+
+    buffer: takes each piece. takes_at_once(): False while the real protocol would only store one.
+    """
 
     transport: Any
 
-    def __init__(self, reading: ReadTurns, protocol: Any, place: ConnectionPlace | None) -> None:
-        self._reading = reading
+    def __init__(
+        self, turns: ReadTurns, protocol: Any, place: ConnectionPlace | None, buffer: memoryview
+    ) -> None:
+        self._turns = turns
         self._protocol = protocol
-        self._is_tls = not isinstance(protocol, asyncio.Protocol)
+        self._buffer = buffer
         self._kept = b""
         self.place = place
+        self.takes_at_once: Callable[[], bool] = lambda: isinstance(protocol, asyncio.Protocol)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = _Pausable(transport)
@@ -522,22 +539,23 @@ class _Reader(asyncio.BufferedProtocol):
         self._protocol.resume_writing()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._reading.buffer
+        if not self.takes_at_once():
+            return self._buffer[:SHORT_BYTES]
+        return self._buffer[:PIECE_BYTES] if self._turns.waiting else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        self._reading.add(self, nbytes)
-
-    def take(self, piece: bytes | memoryview) -> None:
-        """Pass a piece on."""
-        if self._is_tls:
-            self._protocol.get_buffer(len(piece))[: len(piece)] = piece
-            self._protocol.buffer_updated(len(piece))
+        if nbytes < SHORT_BYTES and (self.place is None or self.place.served):
+            self.take(nbytes)
         else:
-            self._protocol.data_received(bytes(piece))
+            self._turns.add(self, nbytes)
 
-    def keep(self, piece: bytes) -> None:
-        """Keep a piece until its turn, and read no more."""
-        self._kept = piece
+    def take(self, size_bytes: int) -> None:
+        """Pass on the piece in the buffer."""
+        self._protocol.data_received(bytes(self._buffer[:size_bytes]))
+
+    def keep(self, size_bytes: int) -> None:
+        """Keep the piece in the buffer until its turn, and read no more."""
+        self._kept = bytes(self._buffer[:size_bytes])  # other connections may share the buffer
         self.transport.pause_reading()
         if self.place is not None:
             self.place.is_behind = True
@@ -549,7 +567,8 @@ class _Reader(asyncio.BufferedProtocol):
             self.place.is_behind = False
         try:
             if not self.transport.is_closing():
-                self.take(piece)
+                self._buffer[: len(piece)] = piece
+                self.take(len(piece))
                 self.transport.resume_reading()
         except Exception as error:  # noqa: BLE001 - the loop does the same for a piece that it reads
             self.transport.abort()
@@ -557,8 +576,15 @@ class _Reader(asyncio.BufferedProtocol):
             loop.call_exception_handler({"message": "a piece was not read", "exception": error})
 
 
+class _SecuredReader(_Reader):
+    """A reader whose real protocol is TLS. The buffer belongs to that protocol."""
+
+    def take(self, size_bytes: int) -> None:
+        self._protocol.buffer_updated(size_bytes)
+
+
 class _Pausable:
-    """A transport that its reader and its protocol both pause. It reads if neither does."""
+    """A transport that reads only while neither its reader nor its protocol has paused it."""
 
     def __init__(self, transport: Any) -> None:
         self._transport = transport

@@ -405,11 +405,10 @@ def test_an_address_that_is_none_is_refused(address: str) -> None:
     play(scene)
 
 
-def test_a_request_that_waits_for_its_turn_to_be_read_is_not_late() -> None:
+def test_a_request_that_waits_for_its_turn_to_be_read_has_more_time() -> None:
     async def scene(client: Client) -> None:
         client.connection._place.is_behind = True
         assert not client.after(HEAD_S + ONE_MORE_S)
-        client.connection._place.is_behind = False
-        assert client.after(HEAD_S + ONE_MORE_S)
+        assert client.after(HEAD_S + BODY_S + ONE_MORE_S)
 
     play(scene)

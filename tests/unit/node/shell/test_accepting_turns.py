@@ -5,6 +5,7 @@ import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
+from typing import Any
 
 import node_loop
 import pytest
@@ -59,6 +60,7 @@ class Port:
 
     async def connect(self, name: str, source: str = "here", *, served: bool = False) -> Taker:
         own, other = socket.socketpair()
+        other.setblocking(False)  # a full buffer fails the test, and does not stop the loop
         place = Places().take(own, source, places_max=1)
         assert place is not None
         place.served = served
@@ -77,8 +79,7 @@ class Port:
 async def busy_port() -> AsyncIterator[Port]:
     """Give a port that has just used up its time."""
     port = Port()
-    for _ in range(2):
-        await (await port.connect("first")).send(b"x")
+    await (await port.connect("first")).send(b"x")
     port.pieces.clear()
     try:
         yield port
@@ -116,15 +117,30 @@ def test_a_connection_passes_a_flood(source: str, served: bool, data: bytes) -> 
     node_loop.run(scene())
 
 
+def test_a_heartbeat_needs_no_turn_and_others_read_less_while_one_waits() -> None:
+    async def scene() -> None:
+        async with busy_port() as port:
+            flood = await port.connect("flood")
+            reader = flood.transport.get_protocol()
+            assert len(reader.get_buffer(-1)) > PIECE_BYTES
+            await flood.send(LONG)
+            await (await port.connect("leader", served=True)).send(b"heartbeat")
+            assert port.pieces == ["leader"]
+            assert len(reader.get_buffer(-1)) == PIECE_BYTES
+
+    node_loop.run(scene())
+
+
 def test_bytes_that_wait_arrive_whole_and_before_the_end() -> None:
     async def scene() -> None:
         async with busy_port() as port:
-            taker, data = await port.connect("app"), bytes(range(256)) * (3 * PIECE_BYTES // 256)
+            taker, data = await port.connect("app"), bytes(range(256)) * 8
             await taker.send(data)
+            taker.other.sendall(data)
             taker.other.close()
-            await port.go_on(3)
+            await port.go_on(2)
             await until(lambda: taker.is_lost)
-            assert taker.taken == data and not taker.place.is_behind
+            assert taker.taken == 2 * data and not taker.place.is_behind
 
     node_loop.run(scene())
 
@@ -160,40 +176,87 @@ def test_a_connection_that_is_cut_or_fails_while_it_waits_holds_up_no_other() ->
     node_loop.run(scene())
 
 
+RECORD_BYTES = 23
+"""Size of a TLS 1.3 record with one byte (RFC 8446 §5.2)."""
+
+KEYS = [Signer(bytes(32)).public_key]
+
+
 @pytest.mark.parametrize("run", [node_loop.run, asyncio.run], ids=["uvloop", "asyncio"])
 @pytest.mark.parametrize("has_dialled", [False, True])
-def test_the_turns_count_the_bytes_of_tiny_records_before_they_are_decrypted(
+def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
     has_dialled: bool, run: Callable[..., None]
 ) -> None:
-    count, seed = 6_000, bytes(32)
-    keys = [Signer(seed).public_key]
-    sizes: list[int] = []
+    count, taken = 1_000, {"in a turn": 0, "outside": 0}
 
-    class Counted(ReadTurns):
-        def add(self, reader: object, size_bytes: int) -> None:
-            sizes.append(size_bytes)
-            super().add(reader, size_bytes)  # type: ignore[arg-type]
+    class Watched(ReadTurns):
+        where = "outside"
 
-    def flood(other: socket.socket) -> ssl.SSLSocket:
-        context = make_context(seed, keys, server=has_dialled)
-        secured = context.wrap_socket(other, server_side=has_dialled)
+        def add(self, reader: Any, size_bytes: int) -> None:
+            self.where = "in a turn"
+            super().add(reader, size_bytes)
+            self.where = "outside"
+
+    turns = Watched(lambda: 0.0)
+
+    class Counting(asyncio.Protocol):
+        def data_received(self, data: bytes) -> None:
+            taken[turns.where] += len(data)
+
+    def shake_hands(other: socket.socket) -> bytes:
+        """Return `count` records of one byte each."""
+        incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        context = make_context(bytes(32), KEYS, server=has_dialled)
+        secured = context.wrap_bio(incoming, outgoing, server_side=has_dialled)
+        while True:
+            try:
+                secured.do_handshake()
+                break
+            except ssl.SSLWantReadError:
+                other.sendall(outgoing.read())
+                incoming.write(other.recv(65_536))
+        other.sendall(outgoing.read())
         for _ in range(count):
-            secured.send(b"a")
-        return secured
+            secured.write(b"a")
+        return outgoing.read()
 
     async def scene() -> None:
         own, other = socket.socketpair()
+        other.settimeout(30)
+        other.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * count * RECORD_BYTES)
         place = None if has_dialled else Places().take(own, "here", places_max=1)
-        tls, reader = make_context(seed, keys, server=not has_dialled), asyncio.StreamReader()
-        protocol = asyncio.StreamReaderProtocol(reader)
-        transport, secured = await asyncio.gather(
-            Counted().open(own, protocol, place=place, tls=tls, handshake_s=30, close_s=1),
-            asyncio.to_thread(flood, other),
+        tls = make_context(bytes(32), KEYS, server=not has_dialled)
+        transport, records = await asyncio.gather(
+            turns.open(own, Counting(), place=place, tls=tls, handshake_s=30, close_s=1),
+            asyncio.to_thread(shake_hands, other),
         )
-        assert await reader.readexactly(count) == b"a" * count
+        transport.pause_reading()
+        other.sendall(records)
+        await until(lambda: transport.get_read_buffer_size() > 0)  # type: ignore[attr-defined]
+        transport.resume_reading()
+        await until(lambda: sum(taken.values()) == count)
         transport.abort()
-        await reader.read()
-        secured.close()
+        other.close()
+        await asyncio.sleep(0)
 
     run(scene())
-    assert sum(sizes) > 20 * count and max(sizes) <= PIECE_BYTES
+    assert 0 < taken["outside"] <= SHORT_BYTES // RECORD_BYTES
+
+
+def test_a_connection_that_is_cut_in_its_handshake_does_not_count_as_open() -> None:
+    async def scene() -> None:
+        own, other = socket.socketpair()
+        place = Places().take(own, "here", places_max=1)
+        assert place is not None
+        tls = make_context(bytes(32), KEYS, server=True)
+        opening = asyncio.create_task(
+            ReadTurns().open(
+                own, asyncio.Protocol(), place=place, tls=tls, handshake_s=30, close_s=1
+            )
+        )
+        await until(lambda: place.transport is not None)
+        place.cut()
+        with other, pytest.raises(ConnectionResetError):
+            await opening
+
+    node_loop.run(scene())
