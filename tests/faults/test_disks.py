@@ -147,6 +147,8 @@ def test_a_node_on_a_store_from_a_backup_takes_no_part_and_the_others_go_on(
 ) -> None:
     cluster.start()
     node = cluster["housing"]
+    # A ready node may still lack its first certificate. No auditor accepts a store without one.
+    wait_for(lambda: node.client("operator").get("/v1/status")["certified_height"], "a certificate")
     node.stop()
     backup = node.folder / "backup"
     subprocess.run(["cp", "-a", str(node.folder / "data"), str(backup)], check=True)
