@@ -106,7 +106,7 @@ class AppConnection(JoinedProtocol):
         self._parts_left, self._chunk_bytes = SMALL_PARTS_MAX, 0
         self._advanced = False
         self._answered: RequestResponseCycle | None = None
-        self.timeout_keep_alive = int(2 * IDLE_S)  # Uvicorn's own limit, which must not come first
+        self.timeout_keep_alive = int(2 * IDLE_S + BODY_S)  # Uvicorn's limit must not come first
         self._fault = Problem("malformed-request", "the bytes are no HTTP request")
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]

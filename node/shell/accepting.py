@@ -20,7 +20,6 @@ import socket
 import ssl
 import time
 from asyncio import sslproto
-from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol, TypeAlias, cast
 
@@ -387,31 +386,37 @@ PIECE_BYTES = 32 * 1024
 """The same limit while others wait for their turn."""
 
 SHORT_BYTES = 1_024
-"""Size of a short piece. Heartbeats and most requests are that short."""
+"""A piece is short if it has fewer bytes. Heartbeats and most requests are that short."""
 
 READING_BURST_S = 0.02
 """Seconds for which the connections of a port may read without a pause."""
 
 PIECE_S_MAX = 0.05
-"""Limit of the seconds that count for one piece. If it took longer, something else delayed it."""
+"""Limit of the pause for one piece, in seconds. Other work may have delayed a slower one."""
+
+_Kind: TypeAlias = tuple[bool, bool]
+"""The kind of a piece: whether its connection is known, and whether it is short."""
 
 
 class ReadTurns:
     """The turns of the connections of one port. After a burst, they pause as long as they read.
 
-    A connection is known if it was served, or if this node has dialled it. Its short pieces need no
-    turn, so heartbeats never wait. Three kinds of pieces take turns: long pieces of known
-    connections, and short and long pieces of others. Within a kind the source addresses take turns,
-    and then their connections. A connection whose piece waits reads no more.
+    A connection is known if it was served, or if this node has dialled it. Four kinds of pieces
+    take turns: short and long pieces, of known connections and of others. Within a kind the source
+    addresses take turns, and then their connections. A connection whose piece waits reads no more.
 
-    waiting: the connections whose pieces wait, by kind and source, the next one first.
-    Invariant: while a piece waits, `_go_on` is due or runs.
+    Short pieces of known connections have a pace of their own, and need no turn while they keep it.
+    So a flood of other pieces does not delay a heartbeat that arrives alone.
+
+    waiting: the open connections whose pieces wait, by kind and source, the next one first.
+    Invariant: while a piece waits, `_is_due` is True: `_go_on` is scheduled or runs.
     """
 
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self._clock = clock
-        self._pace = Pace(READING_BURST_S)
-        self.waiting: dict[tuple[bool, bool], dict[str, deque[_Reader]]] = {}
+        self._pace, self._short_pace = Pace(READING_BURST_S), Pace(READING_BURST_S)
+        self.waiting: dict[_Kind, dict[str, dict[_Reader, None]]] = {}
+        self._is_due = False
         self._buffer = memoryview(bytearray(FREE_PIECE_BYTES))
 
     async def open(
@@ -457,23 +462,36 @@ class ReadTurns:
             has_shaken_hands.cancel()
             transport.abort()
             raise
-        reader.takes_at_once = transport.is_reading
+        reader.takes_at_once = lambda: not transport.is_closing() and transport.is_reading()
         return cast("asyncio.Transport", transport)
 
     def add(self, reader: "_Reader", size_bytes: int) -> None:
         """Let a connection take the piece that it has just read, now or in its turn."""
-        if not self.waiting:
+        is_known = reader.place is None or reader.place.served
+        is_short = size_bytes < SHORT_BYTES
+        pace = self._short_pace if is_known and is_short else self._pace
+        if pace is self._short_pace or not self.waiting:
             began_s = self._clock()
-            if not self._pace.wait_s(began_s):
+            if not pace.wait_s(began_s):
                 reader.take(size_bytes)
-                self._count(began_s)
+                self._count(pace, began_s)
                 return
-            asyncio.get_running_loop().call_soon(self._go_on)
         reader.keep(size_bytes)
-        place = reader.place
-        kind = (place is None or place.served, size_bytes < SHORT_BYTES)
-        sources = self.waiting.setdefault(kind, {})
-        sources.setdefault("" if place is None else place.source, deque()).append(reader)
+        sources = self.waiting.setdefault((is_known, is_short), {})
+        sources.setdefault(reader.source, {})[reader] = None
+        if not self._is_due:
+            self._is_due = True
+            asyncio.get_running_loop().call_soon(self._go_on)
+
+    def remove(self, reader: "_Reader") -> None:
+        """Forget a connection that has ended. So no more pieces wait than the port has places."""
+        for kind, sources in list(self.waiting.items()):
+            readers = sources.get(reader.source, {})
+            readers.pop(reader, None)
+            if not readers:
+                sources.pop(reader.source, None)
+            if not sources:
+                del self.waiting[kind]
 
     def _go_on(self) -> None:
         while self.waiting:
@@ -482,7 +500,8 @@ class ReadTurns:
                 asyncio.get_running_loop().call_later(wait_s + READING_BURST_S / 4, self._go_on)
                 return
             self._next().take_kept()
-            self._count(began_s)
+            self._count(self._pace, began_s)
+        self._is_due = False
 
     def _next(self) -> "_Reader":
         """Return the connection whose turn it is. Its kind and its source go to the end."""
@@ -490,21 +509,25 @@ class ReadTurns:
         sources = self.waiting.pop(kind)
         source = next(iter(sources))
         readers = sources.pop(source)
-        reader = readers.popleft()
+        reader = next(iter(readers))
+        del readers[reader]
         if readers:
             sources[source] = readers
         if sources:
             self.waiting[kind] = sources
         return reader
 
-    def _count(self, began_s: float) -> None:
-        self._pace.spend(began_s, 2 * min(self._clock() - began_s, PIECE_S_MAX))
+    def _count(self, pace: Pace, began_s: float) -> None:
+        """Count the time of a piece, and as much again for a pause."""
+        took_s = self._clock() - began_s
+        pace.spend(began_s, took_s + min(took_s, PIECE_S_MAX))
 
 
 class _Reader(asyncio.BufferedProtocol):
     """The protocol of a socket, which passes its pieces on to the real protocol in their turns.
 
     buffer: takes each piece. takes_at_once(): False while the real protocol would only store one.
+    TLS does that during its handshake and during a pause.
     """
 
     transport: Any
@@ -517,7 +540,8 @@ class _Reader(asyncio.BufferedProtocol):
         self._buffer = buffer
         self._kept = b""
         self.place = place
-        self.takes_at_once: Callable[[], bool] = lambda: isinstance(protocol, asyncio.Protocol)
+        self.source = "" if place is None else place.source
+        self.takes_at_once: Callable[[], bool] = lambda: not isinstance(self, _SecuredReader)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = _Pausable(transport)
@@ -527,6 +551,7 @@ class _Reader(asyncio.BufferedProtocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._kept = b""
+        self._turns.remove(self)
         self._protocol.connection_lost(exc)
 
     def eof_received(self) -> Any:
@@ -544,10 +569,7 @@ class _Reader(asyncio.BufferedProtocol):
         return self._buffer[:PIECE_BYTES] if self._turns.waiting else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        if nbytes < SHORT_BYTES and (self.place is None or self.place.served):
-            self.take(nbytes)
-        else:
-            self._turns.add(self, nbytes)
+        self._turns.add(self, nbytes)
 
     def take(self, size_bytes: int) -> None:
         """Pass on the piece in the buffer."""
@@ -584,7 +606,10 @@ class _SecuredReader(_Reader):
 
 
 class _Pausable:
-    """A transport that reads only while neither its reader nor its protocol has paused it."""
+    """A transport that reads only while neither its reader nor its protocol has paused it.
+
+    It counts the pauses. So each caller resumes once for each of its pauses.
+    """
 
     def __init__(self, transport: Any) -> None:
         self._transport = transport

@@ -1,6 +1,7 @@
 """`node.shell.accepting`: connections read piece by piece, in turns, with and without TLS."""
 
 import asyncio
+import random
 import socket
 import ssl
 from collections.abc import AsyncIterator, Callable
@@ -15,6 +16,7 @@ from node.peers.tls import make_context
 from node.shell.accepting import (
     PIECE_BYTES,
     PIECE_S_MAX,
+    READING_BURST_S,
     SHORT_BYTES,
     ConnectionPlace,
     Places,
@@ -38,7 +40,7 @@ class Taker(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         self.port.pieces.append(self.name)
-        self.port.now_s += PIECE_S_MAX
+        self.port.now_s += self.port.piece_s
         self.taken += data
         if data == b"fault":
             raise RuntimeError("a fault of this node")
@@ -52,7 +54,8 @@ class Taker(asyncio.Protocol):
 class Port:
     """Turns by a clock of their own, in which each piece is slow. pieces: names of their takers."""
 
-    def __init__(self) -> None:
+    def __init__(self, piece_s: float) -> None:
+        self.piece_s = piece_s
         self.now_s = 0.0
         self.pieces: list[str] = []
         self.turns = ReadTurns(lambda: self.now_s)
@@ -76,9 +79,9 @@ class Port:
 
 
 @asynccontextmanager
-async def busy_port() -> AsyncIterator[Port]:
+async def busy_port(piece_s: float = PIECE_S_MAX) -> AsyncIterator[Port]:
     """Give a port that has just used up its time."""
-    port = Port()
+    port = Port(piece_s)
     await (await port.connect("first")).send(b"x")
     port.pieces.clear()
     try:
@@ -131,16 +134,55 @@ def test_a_heartbeat_needs_no_turn_and_others_read_less_while_one_waits() -> Non
     node_loop.run(scene())
 
 
+@pytest.mark.parametrize("piece_s", [PIECE_S_MAX, 4 * PIECE_S_MAX, 100 * PIECE_S_MAX])
+def test_a_pause_follows_a_slow_piece_however_slow_it_was(piece_s: float) -> None:
+    async def scene() -> None:
+        async with busy_port(piece_s) as port:
+            await (await port.connect("next")).send(LONG)
+            assert port.pieces == []
+            await port.go_on(1)
+
+    node_loop.run(scene())
+
+
+def test_a_flood_of_short_pieces_with_a_token_takes_turns_too() -> None:
+    async def scene() -> None:
+        async with busy_port() as port:
+            port.piece_s = PIECE_S_MAX / 2  # more than a burst, and less than the port's pause
+            for _ in range(3):
+                await (await port.connect("flood", served=True)).send(b"short")
+            assert port.pieces == ["flood"]
+            await port.go_on(3)
+
+    node_loop.run(scene())
+
+
+def test_connections_that_have_ended_wait_for_no_turn() -> None:
+    async def scene() -> None:
+        async with busy_port() as port:
+            for source in ("here", "here", "other"):
+                taker = await port.connect("gone", source)
+                await taker.send(b"x")
+                assert port.turns.waiting
+                taker.place.cut()
+                await until(lambda: not port.turns.waiting)
+            await (await port.connect("app")).send(b"x")
+            await port.go_on(1)
+            assert port.pieces == ["app"]
+
+    node_loop.run(scene())
+
+
 def test_bytes_that_wait_arrive_whole_and_before_the_end() -> None:
     async def scene() -> None:
         async with busy_port() as port:
             taker, data = await port.connect("app"), bytes(range(256)) * 8
             await taker.send(data)
-            taker.other.sendall(data)
+            taker.other.sendall(data[::-1])
             taker.other.close()
             await port.go_on(2)
             await until(lambda: taker.is_lost)
-            assert taker.taken == 2 * data and not taker.place.is_behind
+            assert taker.taken == data + data[::-1] and not taker.place.is_behind
 
     node_loop.run(scene())
 
@@ -241,6 +283,54 @@ def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
 
     run(scene())
     assert 0 < taken["outside"] <= SHORT_BYTES // RECORD_BYTES
+
+
+@pytest.mark.parametrize("run", [node_loop.run, asyncio.run], ids=["uvloop", "asyncio"])
+def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
+    run: Callable[..., None],
+) -> None:
+    data, taken = random.Random(1).randbytes(20 * PIECE_BYTES), bytearray()
+    waited: list[int] = []
+
+    class Slow(ReadTurns):
+        """Turns in which every piece waits, because others have just used up the time."""
+
+        def add(self, reader: Any, size_bytes: int) -> None:
+            self._pace.spend(self._clock(), 2 * READING_BURST_S)
+            super().add(reader, size_bytes)
+            waited.append(len(self.waiting))
+
+    class Pausing(asyncio.Protocol):
+        def connection_made(self, transport: Any) -> None:
+            self.transport = transport
+
+        def data_received(self, data: bytes) -> None:
+            taken.extend(data)
+            if self.transport.is_reading():
+                self.transport.pause_reading()
+                asyncio.get_running_loop().call_later(0.001, self.transport.resume_reading)
+
+    def send(other: socket.socket) -> ssl.SSLSocket:
+        secured = make_context(bytes(32), KEYS, server=False).wrap_socket(other)
+        secured.sendall(data)
+        return secured
+
+    async def scene() -> None:
+        own, other = socket.socketpair()
+        other.settimeout(30)
+        turns, place = Slow(), Places().take(own, "here", places_max=1)
+        tls = make_context(bytes(32), KEYS, server=True)
+        transport, secured = await asyncio.gather(
+            turns.open(own, Pausing(), place=place, tls=tls, handshake_s=30, close_s=1),
+            asyncio.to_thread(send, other),
+        )
+        await until(lambda: len(taken) >= len(data))
+        transport.abort()
+        secured.close()
+        await asyncio.sleep(0)
+
+    run(scene())
+    assert taken == data and waited and all(waited)
 
 
 def test_a_connection_that_is_cut_in_its_handshake_does_not_count_as_open() -> None:
