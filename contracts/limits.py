@@ -33,6 +33,7 @@ BYTES_LEAST = 10_000
 _STEPS: tuple[int, ...] = tuple(
     int(digit + "0" * zeros) for zeros in range(1, 19) for digit in "125"
 )
+_FIRST_OF_BYTES, _LAST = _STEPS.index(BYTES_LEAST), len(_STEPS) - 1
 
 
 def stepped(number: int) -> int:
@@ -40,12 +41,12 @@ def stepped(number: int) -> int:
 
     Returns 5 × 10¹⁸ at most.
     """
-    return _STEPS[bisect_left(_STEPS, min(number, _STEPS[-1]))]
+    return _STEPS[bisect_left(_STEPS, number, 0, _LAST)]
 
 
 def stepped_bytes(size_bytes: int) -> int:
     """Round a size in bytes up as receipts do. size_bytes: ≥ 0. Returns 5 × 10¹⁸ at most."""
-    return stepped(max(size_bytes, BYTES_LEAST))
+    return _STEPS[bisect_left(_STEPS, size_bytes, _FIRST_OF_BYTES, _LAST)]
 
 
 RATE_WINDOW_MS_MAX = 31 * DAY_MS

@@ -26,7 +26,7 @@ from contracts.policies import Citation, GrantForbid, GrantPermit, policy
 from contracts.state import View, grants_list, held_list, policy_key
 from ledger import store_keys
 from ledger.blocks import parse_any_leaf
-from ledger.codec import Decoder, Format
+from ledger.codec import Decoder, Format, encode
 from ledger.records import HEADER_BYTES_MAX, RecordLeaf, record_of_leaf
 from ledger.store_keys import find_header, place_of, read_document, read_leaf
 from node.replica.chain import REQUESTING
@@ -146,8 +146,8 @@ class Approver:
         return next(self._with_policy(), None) is not None
 
     def _asked_in(self, height: int) -> list[bytes]:
-        """Return the grants of which a block requests a version."""
-        store = self._node.store
+        """Return the grants of which a block may request a version from this department."""
+        store, own = self._node.store, encode(self._author.department)
         last, before = find_header(store.get, height), find_header(store.get, height - 1)
         assert last is not None, "an executed block is stored"
         found = []
@@ -159,6 +159,8 @@ class Approver:
             if not isinstance(parsed, RecordLeaf):
                 continue
             record = record_of_leaf(parsed, leaf)
+            if own not in bytes(record.header.body):
+                continue  # both kinds name their provider
             if record.header.kind == "grant.request":
                 found.append(record.record_id)
             elif record.header.kind == "grant.amend":

@@ -19,6 +19,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Sequence, Set
 from dataclasses import dataclass, field
+from itertools import groupby
 from operator import attrgetter
 
 import msgspec
@@ -328,13 +329,13 @@ class Bulk:
         if not entries:
             return
         await self._record_keys({each.grant_id for each in entries})
-        leaves = leaf_hashes([each.data for each in entries])
+        items = tuple([each.data for each in entries])
+        leaves = leaf_hashes(items)
         body = self._body(entries, leaves)
         if isinstance(body, RefusedInStream):
             rejected = ports.Rejected(body.code, body.detail)
         else:
             root = body.lines[0].items_root if len(body.lines) == 1 else root_of(leaves)
-            items = tuple([each.data for each in entries])
             draft = Draft(self._kind, body, actor, items=items, items_root=root)
             answer = await self._submit(
                 self._author.build(draft),
@@ -499,9 +500,9 @@ class Bulk:
             root = root_of(leaves[start : start + len(part)])
             start += len(part)
             acknowledged.append(Line(grant_id, len(part), root))
-            amounts = [_amounts(each) for each in part]
-            rows, size_bytes = map(sum, zip(*amounts, strict=True))
-            lines.append(_line(known, root, len(part), rows, size_bytes))
+            if self._side == "r":
+                rows, size_bytes = (sum(map(attrgetter(name), part)) for name in _AMOUNTS)
+                lines.append(_line(known, root, len(part), rows, size_bytes))
         if self._side == "r":
             return Receipts(tuple(lines))
         return Acknowledgements(tuple(acknowledged))
@@ -573,6 +574,10 @@ def _exchanges_of(items: Sequence[bytes]) -> list[bytes]:
     return found
 
 
+_AMOUNTS = ("item.rows", "item.size_bytes")
+"""The amounts of an entry that is a receipt."""
+
+
 def _amounts(entry: StreamEntry) -> tuple[int, int]:
     """Return the rows and bytes of an exchange. An acknowledgement has none."""
     item = entry.item
@@ -587,7 +592,5 @@ def _line(known: Grant, root: bytes, count: int, rows: int, size_bytes: int) -> 
 
 
 def _by_grant(entries: Sequence[StreamEntry]) -> dict[bytes, list[StreamEntry]]:
-    parts: dict[bytes, list[StreamEntry]] = {}
-    for entry in entries:
-        parts.setdefault(entry.grant_id, []).append(entry)
-    return parts
+    """Group entries that are sorted by grant."""
+    return {key: list(part) for key, part in groupby(entries, attrgetter("grant_id"))}

@@ -154,10 +154,8 @@ async def _take(
                 parsed = await asyncio.to_thread(parse, place, part)
                 yield _in_scope(service, token, parsed)
                 place += len(part)
-                malformed += sum(
-                    isinstance(each, RefusedInStream) and each.code == "malformed-entry"
-                    for each in parsed
-                )
+                codes = [each.code for each in parsed if type(each) is RefusedInStream]
+                malformed += codes.count("malformed-entry")
                 if malformed > MALFORMED_MAX:
                     yield [RefusedInStream(place, "malformed-entry", _TOO_MANY)]
                     return

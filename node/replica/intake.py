@@ -26,7 +26,7 @@ from contracts.machine import Candidate, candidate
 from ledger.attachments import ITEMS_MAX
 from ledger.bounded import Shares
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
-from ledger.types import NodeId
+from ledger.types import LeafIndex, NodeId
 from node.replica import ports
 from node.replica.chain import Appended, Chain, Outgoing
 from node.replica.messages import FORWARD_RECORDS_MAX, Forward, ForwardRefused, PeerMessage
@@ -600,8 +600,8 @@ class Intake:
     def _verified(self, asked: Sequence[_Question], results: Sequence[bool]) -> None:
         answers = iter(results)
         for raw, jobs in asked:
-            valid, *fits = (next(answers) for _ in jobs)
-            self._verification.result(raw, valid=valid, fits=fits[0] if fits else None)
+            valid, fits = next(answers), next(answers) if len(jobs) > 1 else None
+            self._verification.result(raw, valid=valid, fits=fits)
             self._checked(raw)
 
     def candidates(self, raws: Sequence[bytes]) -> list[Candidate] | None:
@@ -671,10 +671,10 @@ class Intake:
         self._verification.forget(raws)
         block = appended.block
         self._queue.executed(each.record.record_id for each in candidates if each.record)
-        index = block.first_leaf_index
-        for record in block.accepted:
-            self._settle_waiting(record.record_id, ports.Accepted(block.height, index))
-            index = type(index)(index + 1)
+        for index, record in enumerate(block.accepted, block.first_leaf_index):
+            if record.record_id in self._waiting:
+                accepted = ports.Accepted(block.height, LeafIndex(index))
+                self._settle_waiting(record.record_id, accepted)
         own = {
             each.record.record_id
             for raw, each in zip(raws, candidates, strict=True)
