@@ -362,6 +362,7 @@ class Consumer:
             entry.subjects_blinding = head.subjects.blinding
             entry.tag_proofs = head.subjects.proofs
         kept = self._keep(asked, entry)
+        await asyncio.sleep(0)  # the write begins, so the disk works during the check
         receipt, height, leaf_index = await self._check(asked, known, head, timeout_s)
         await kept
         acknowledge = partial(self._acknowledge, attempt, head.receipt_record, receipt, again=again)

@@ -26,7 +26,13 @@ class JoinedProtocol(HttpToolsProtocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """Begin a connection."""
-        super().connection_made(_JoinedTransport(transport))  # type: ignore[arg-type]
+        self._joined = _JoinedTransport(transport)
+        super().connection_made(self._joined)  # type: ignore[arg-type]
+
+    def on_response_complete(self) -> None:
+        """Send a whole answer at once, before its request gives back its places."""
+        self._joined.flush()
+        super().on_response_complete()
 
 
 class _JoinedTransport:
@@ -34,12 +40,12 @@ class _JoinedTransport:
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
-        self._gathered = Gathered(transport)
-        self.write = self._gathered.add
+        gathered = Gathered(transport)
+        self.write, self.flush = gathered.add, gathered.flush
 
     def close(self) -> None:
         """Close the connection after everything was written."""
-        self._gathered.flush()
+        self.flush()
         self._transport.close()
 
     def __getattr__(self, name: str) -> Any:

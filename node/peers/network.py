@@ -299,7 +299,7 @@ class PeerNetwork:
         self._late: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._rests: dict[bytes, float] = {}
-        self._reading = ReadTurns()
+        self._reading = ReadTurns(few_known=True)
         self._paces: dict[bytes, Pace] = {}
         self._accepted_from: dict[bytes, list[asyncio.Task[None]]] = {}
         self._diallers: dict[bytes, asyncio.Task[None]] = {}

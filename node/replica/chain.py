@@ -692,6 +692,7 @@ class Chain:
             view=self.view,
             voters=self.tip.voters,
             nonce_used=self.nonce_used,
+            decoded=self._decoded.copy(),  # the trial's own writes must not reach the next block
         )
 
     def carry_over(self, genesis: GenesisFile) -> None:

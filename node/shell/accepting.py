@@ -405,15 +405,20 @@ class ReadTurns:
     take turns: short and long pieces, of known connections and of others. Within a kind the source
     addresses take turns, and then their connections. A connection whose piece waits reads no more.
 
-    Short pieces of known connections have a pace of their own, and need no turn while they keep it.
-    So a flood of other pieces does not delay a heartbeat that arrives alone.
+    Short pieces of known connections need no turn, so a flood does not delay a heartbeat that
+    arrives alone. If one sender may have many known connections, these pieces have a pace of their
+    own. Beyond it they take turns too.
 
     waiting: the open connections whose pieces wait, by kind and source, the next one first.
     Invariant: while a piece waits, `_is_due` is True: `_go_on` is scheduled or runs.
     """
 
-    def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
+    def __init__(
+        self, clock: Callable[[], float] = time.perf_counter, *, few_known: bool = False
+    ) -> None:
+        """few_known: True if each sender may have only a few known connections, as a peer does."""
         self._clock = clock
+        self.few_known = few_known
         self._pace, self._short_pace = Pace(READING_BURST_S), Pace(READING_BURST_S)
         self.waiting: dict[_Kind, dict[str, dict[_Reader, None]]] = {}
         self._is_due = False
@@ -462,7 +467,7 @@ class ReadTurns:
             has_shaken_hands.cancel()
             transport.abort()
             raise
-        reader.takes_at_once = lambda: not transport.is_closing() and transport.is_reading()
+        reader.takes_at_once = transport.is_reading
         return cast("asyncio.Transport", transport)
 
     def add(self, reader: "_Reader", size_bytes: int) -> None:
@@ -569,7 +574,11 @@ class _Reader(asyncio.BufferedProtocol):
         return self._buffer[:PIECE_BYTES] if self._turns.waiting else self._buffer
 
     def buffer_updated(self, nbytes: int) -> None:
-        self._turns.add(self, nbytes)
+        place = self.place
+        if nbytes < SHORT_BYTES and self._turns.few_known and (place is None or place.served):
+            self.take(nbytes)
+        else:
+            self._turns.add(self, nbytes)
 
     def take(self, size_bytes: int) -> None:
         """Pass on the piece in the buffer."""

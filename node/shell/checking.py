@@ -79,7 +79,9 @@ class Checker:
         Otherwise it returns none, and threads do the work. While they are busy, the loop checks
         only a few signatures, alone.
         """
-        if self._waiting and self._waiting_work <= (PART_MIN if self._groups else AT_ONCE_MAX):
+        if not self._waiting:
+            return []
+        if self._waiting_work <= (PART_MIN if self._groups else AT_ONCE_MAX):
             effects = self._next()
             own, *others = _parts(effects, self._threads + 1)
             asked = [self._executor.submit(check_all, part) for part in others]

@@ -425,8 +425,11 @@ def unread(
 
 Done = Callable[[int, BaseException | None], None]
 
-QUICK_S = 0.001
-"""Usual duration of writes, in seconds, from which on the loop does not wait for them."""
+QUICK_S = 0.002
+"""Usual duration of writes, in seconds, from which on the loop does not wait for them.
+
+If syncs take about 1 ms, a single exchange is 3 % faster than with half this limit.
+"""
 
 REMEMBERED = 8
 """Number of last writes that determine the usual duration, roughly. One stall outweighs many."""

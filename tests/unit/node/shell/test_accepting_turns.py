@@ -145,13 +145,17 @@ def test_a_pause_follows_a_slow_piece_however_slow_it_was(piece_s: float) -> Non
     node_loop.run(scene())
 
 
-def test_a_flood_of_short_pieces_with_a_token_takes_turns_too() -> None:
+@pytest.mark.parametrize(("few_known", "at_once"), [(False, 1), (True, 3)], ids=["apps", "peers"])
+def test_short_pieces_take_turns_too_if_a_sender_may_have_many_connections(
+    few_known: bool, at_once: int
+) -> None:
     async def scene() -> None:
         async with busy_port() as port:
+            port.turns.few_known = few_known
             port.piece_s = PIECE_S_MAX / 2  # more than a burst, and less than the port's pause
             for _ in range(3):
                 await (await port.connect("flood", served=True)).send(b"short")
-            assert port.pieces == ["flood"]
+            assert port.pieces == at_once * ["flood"]
             await port.go_on(3)
 
     node_loop.run(scene())
