@@ -137,7 +137,7 @@ def test_a_request_is_decided_by_policy_after_a_full_queue_and_that_holds_before
     run(tmp_path, scene)
 
 
-def test_the_policy_engine_reads_no_block_of_an_exchange(
+def test_the_policy_engine_reads_no_exchange_and_no_request_to_another_department(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scene(provider: Service, consumer: Service, plain: bytes) -> None:
@@ -161,6 +161,10 @@ def test_the_policy_engine_reads_no_block_of_an_exchange(
         refused = await settled(provider, await _put(consumer, "grant.request", onward, None))
         assert refused.status == "refused"
         assert read and height not in read
+        assert asked_in(refused.requested.height) == [refused.grant_id]
+        async for _ in consumer.node.events.heights(refused.requested.height - 1, certified=False):
+            break
+        assert consumer.approver._asked_in(refused.requested.height) == []
 
     run(tmp_path, scene)
 

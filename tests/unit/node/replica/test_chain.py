@@ -7,6 +7,7 @@ from typing import Any, cast
 
 import pytest
 from builders import Consortium
+from recorded import Recorder, dataset
 
 from node.replica.chain import Chain, LedgerClock, NonceFilter, WriteBuffer
 from node.replica.errors import StoreCorrupt
@@ -32,3 +33,13 @@ def test_the_ledgers_time_stands_still_until_the_clock_has_caught_up() -> None:
     assert (ledger.now_ms(), ledger.ahead_ms) == (NOW_MS + 9, 9)
     tip.time_ms = NOW_MS - 9
     assert (ledger.now_ms(), ledger.ahead_ms) == (NOW_MS, 0)
+
+
+def test_a_trial_leaves_no_trace_in_the_next_block(tmp_path: Path) -> None:
+    with closing(Recorder(tmp_path / "data")) as recorder:
+        first, second = (dataset(recorder.consortium, "health", "tried") for _ in range(2))
+        assert recorder.replica.would_refuse(first) is None
+        assert recorder.replica.would_refuse(second) is None
+        recorder.put(first)
+        assert recorder.replica.chain.find(first) is not None
+        assert recorder.replica.would_refuse(second) is not None
