@@ -241,7 +241,8 @@ class BlockExecution:
 
         nonce_used(key, nonce): returns True if an earlier block accepted a record with both.
         attachments_judged: True if attachments were compared with their headers and lines before.
-        decoded: the dict given to the executions of all earlier blocks; None for a new one.
+        decoded: the dict given to the executions of all earlier blocks; None for a new one. A block
+        that is never written gets a copy.
         """
         self._ledger_id = ledger_id
         self._time_ms = time_ms

@@ -488,7 +488,10 @@ class Bulk:
     def _body(
         self, entries: Sequence[StreamEntry], leaves: Sequence[bytes]
     ) -> Receipts | Acknowledgements | RefusedInStream:
-        """Make the record's body: one line for each grant, under the version in force."""
+        """Make the record's body from entries that are sorted by grant.
+
+        It has one line for each grant, under the version in force.
+        """
         view = self._node.view()
         lines: list[ReceiptLine] = []
         acknowledged: list[Line] = []

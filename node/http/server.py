@@ -30,7 +30,7 @@ class JoinedProtocol(HttpToolsProtocol):
         super().connection_made(self._joined)  # type: ignore[arg-type]
 
     def on_response_complete(self) -> None:
-        """Send a whole answer at once, before its request gives back its places."""
+        """Send a whole answer at once. Its client need not wait while the request cleans up."""
         self._joined.flush()
         super().on_response_complete()
 

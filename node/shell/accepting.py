@@ -392,7 +392,7 @@ READING_BURST_S = 0.02
 """Seconds for which the connections of a port may read without a pause."""
 
 PIECE_S_MAX = 0.05
-"""Limit of the pause for one piece, in seconds. Other work may have delayed a slower one."""
+"""Limit of the pause for one piece, in seconds. Other work may have delayed a slower piece."""
 
 _Kind: TypeAlias = tuple[bool, bool]
 """The kind of a piece: whether its connection is known, and whether it is short."""
@@ -405,9 +405,10 @@ class ReadTurns:
     take turns: short and long pieces, of known connections and of others. Within a kind the source
     addresses take turns, and then their connections. A connection whose piece waits reads no more.
 
-    Short pieces of known connections need no turn, so a flood does not delay a heartbeat that
-    arrives alone. If one sender may have many known connections, these pieces have a pace of their
-    own. Beyond it they take turns too.
+    With `few_known`, short pieces of known connections never wait, so no flood delays a heartbeat
+    that arrives alone. Otherwise they are read at once within a pace of their own, and take turns
+    beyond it. Each pace allows half of the time. Both together may fill it, but only in bursts
+    between which the loop does its other work.
 
     waiting: the open connections whose pieces wait, by kind and source, the next one first.
     Invariant: while a piece waits, `_is_due` is True: `_go_on` is scheduled or runs.
@@ -546,7 +547,8 @@ class _Reader(asyncio.BufferedProtocol):
         self._kept = b""
         self.place = place
         self.source = "" if place is None else place.source
-        self.takes_at_once: Callable[[], bool] = lambda: not isinstance(self, _SecuredReader)
+        is_plain = not isinstance(self, _SecuredReader)
+        self.takes_at_once: Callable[[], bool] = lambda: is_plain
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = _Pausable(transport)

@@ -428,7 +428,7 @@ Done = Callable[[int, BaseException | None], None]
 QUICK_S = 0.002
 """Usual duration of writes, in seconds, from which on the loop does not wait for them.
 
-If syncs take about 1 ms, a single exchange is 3 % faster than with half this limit.
+If syncs take about 1 ms, a single exchange is 3 % faster than with a limit of 1 ms.
 """
 
 REMEMBERED = 8

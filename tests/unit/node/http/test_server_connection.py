@@ -330,7 +330,7 @@ def test_a_head_that_began_behind_a_body_is_missed() -> None:
 
 def test_an_idle_connection_is_ended_by_our_limit_alone() -> None:
     async def scene(client: Client) -> None:
-        assert client.connection.timeout_keep_alive > IDLE_S
+        assert client.connection.timeout_keep_alive > IDLE_S + BODY_S
 
     play(scene)
 

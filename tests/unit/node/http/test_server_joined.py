@@ -59,3 +59,21 @@ def test_head_and_body_leave_in_one_write(wanted: str, after: list[str]) -> None
     assert isinstance(written, bytes)
     assert written.startswith(b"HTTP/1.1 200 OK\r\n") and written.endswith(b"\r\n\r\nhello")
     assert rest == after
+
+
+def test_a_whole_answer_leaves_before_its_handler_ends() -> None:
+    connection, seen = Connection(), []
+
+    async def app(scope: Any, receive: Any, send: Any) -> None:
+        await hello(scope, receive, send)
+        seen.append(len(connection.done))
+
+    async def scene() -> None:
+        config = uvicorn.Config(app, lifespan="off", log_config=None)
+        protocol = JoinedProtocol(config, ServerState(), {})
+        protocol.connection_made(connection)
+        protocol.data_received(b"GET / HTTP/1.1\r\n\r\n")
+        await asyncio.gather(*protocol.tasks)
+
+    node_loop.run(scene())
+    assert seen == [1]

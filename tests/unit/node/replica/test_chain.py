@@ -6,11 +6,13 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from builders import Consortium
-from recorded import Recorder, dataset
+from builders import START_MS, Consortium
+from recorded import Recorder, dataset, grant_request
 
+from contracts.grants import GrantApprove
 from node.replica.chain import Chain, LedgerClock, NonceFilter, WriteBuffer
 from node.replica.errors import StoreCorrupt
+from node.replica.ports import Accepted, Rejected
 from node.shell.store.leveldb import LevelStore
 
 NOW_MS = 1_700_000_000_000
@@ -37,9 +39,11 @@ def test_the_ledgers_time_stands_still_until_the_clock_has_caught_up() -> None:
 
 def test_a_trial_leaves_no_trace_in_the_next_block(tmp_path: Path) -> None:
     with closing(Recorder(tmp_path / "data")) as recorder:
-        first, second = (dataset(recorder.consortium, "health", "tried") for _ in range(2))
-        assert recorder.replica.would_refuse(first) is None
-        assert recorder.replica.would_refuse(second) is None
-        recorder.put(first)
-        assert recorder.replica.chain.find(first) is not None
-        assert recorder.replica.would_refuse(second) is not None
+        consortium = recorder.consortium
+        assert isinstance(recorder.put(dataset(consortium, "health", "tried")), Accepted)
+        request = grant_request(consortium, "housing", "health", "tried")
+        assert recorder.replica.would_refuse(request) is None
+        body = GrantApprove(request.record_id, 1)
+        approval = consortium.record("health", "grant.approve", body, created_ms=START_MS + 9_000)
+        refused = recorder.put(approval)
+        assert isinstance(refused, Rejected) and refused.code == "unknown-grant"

@@ -123,6 +123,7 @@ def test_a_connection_passes_a_flood(source: str, served: bool, data: bytes) -> 
 def test_a_heartbeat_needs_no_turn_and_others_read_less_while_one_waits() -> None:
     async def scene() -> None:
         async with busy_port() as port:
+            port.turns.few_known = True
             flood = await port.connect("flood")
             reader = flood.transport.get_protocol()
             assert len(reader.get_buffer(-1)) > PIECE_BYTES
