@@ -88,7 +88,7 @@ def found(story: Story) -> None:
 
 
 def connect_sources(story: Story) -> None:
-    """Each connects a source of its own: SQLite, PostgreSQL or SQLite, CSV, Parquet, HTTP"""
+    """Each connects a source of its own: SQLite, PostgreSQL (if there), CSV, Parquet, HTTP"""
     cluster = story.cluster
     sources.make_residents(cluster["civil-affairs"].folder / "residents.db")
     cluster.configure(
@@ -291,6 +291,7 @@ def revoke(story: Story) -> None:
     for code in refused:
         story.summary.denied("civil-affairs", purpose, code)
     say(f"       {len(served)} served before; every later one refused: grant-revoked")
+    say("       a receipt from just before stays on the ledger, also if its data was stopped")
 
 
 def kill_leader(story: Story) -> None:
@@ -390,6 +391,7 @@ def tamper(story: Story) -> None:
     finding = report["findings"][0]
     story.summary.tampered = f"{finding['code']} at {finding['place']}"
     say(f"       changed byte {place} of {path.name}; found: {story.summary.tampered}")
+    say("       the auditor names the start of the part whose checksum fails")
 
 
 SCENES = (

@@ -41,7 +41,7 @@ def show(summary: Summary) -> None:
     """Print the summary."""
     say("")
     table(
-        "Exchanges served (by the ledger's own count)",
+        "Exchanges with a receipt on the ledger",
         ("who read", "what", "for which purpose", "exchanges"),
         [row for row in sorted(summary.exchanges) if row[3]],
     )
