@@ -27,6 +27,7 @@ import msgspec
 from contracts.catalog import dataset
 from contracts.exchanges import (
     LINES_MAX,
+    TOTAL_MAX,
     Acknowledgement,
     Acknowledgements,
     Line,
@@ -505,6 +506,8 @@ class Bulk:
             acknowledged.append(Line(grant_id, len(part), root))
             if self._side == "r":
                 rows, size_bytes = (sum(map(attrgetter(name), part)) for name in _AMOUNTS)
+                if max(rows, size_bytes) > TOTAL_MAX:  # no record can hold such a sum
+                    return RefusedInStream(part[0].place, "invalid-lines", "too many rows or bytes")
                 lines.append(_line(known, root, len(part), rows, size_bytes))
         if self._side == "r":
             return Receipts(tuple(lines))

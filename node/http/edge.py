@@ -49,6 +49,11 @@ RETRY_MS = 1_000
 STRANGERS_AT_ONCE = 8
 """Requests without a token that begin in one iteration of the event loop."""
 
+BEGINNING_S = 0.04
+HOLDERS_AT_ONCE = 32
+"""Requests with a token begin at once for so many seconds of an iteration. Then so many begin in
+each further iteration."""
+
 
 class Share:
     """The places of one kind of request."""
@@ -170,6 +175,40 @@ class Turns:
             loop.call_later(loop.time() - began_s, self._begin)
         else:
             self._is_busy = False
+
+
+class TokenTurns:
+    """The turns of requests with a token, if so many come that they would fill an iteration.
+
+    Places do not limit these: a request that never waits gives its place back before the next one
+    begins. Thousands of them kept a leader from its heartbeats.
+    Invariant: while a request waits, `_began_s` is set and `_go_on` is scheduled.
+    """
+
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
+        self._queue = TurnQueue()
+        self._began_s: float | None = None
+
+    async def wait(self, holder: str, connection: ConnectionPlace | None = None) -> None:
+        """Wait until a holder's request may begin. Raises ClientDisconnect."""
+        if self._began_s is None:
+            self._begin()
+        elif self._queue or self._clock() - self._began_s > BEGINNING_S:
+            is_open = await self._queue.join(holder, connection)
+            if not is_open:
+                raise ClientDisconnect
+
+    def _begin(self) -> None:
+        self._began_s = self._clock()
+        asyncio.get_running_loop().call_soon(self._go_on)
+
+    def _go_on(self) -> None:
+        self._began_s = None
+        if self._queue:
+            for _ in range(HOLDERS_AT_ONCE):
+                self._queue.call()
+            self._begin()
 
 
 class Threads:
@@ -482,6 +521,7 @@ class Edge:
         self._unread_by_strangers = Share("bytes of unread answers")
         self._next_large_s: dict[str, float] = {}
         self._strangers = Turns()
+        self._holders = TokenTurns()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request."""
@@ -501,6 +541,8 @@ class Edge:
         try:
             if visitor is None:
                 await self._turn(scope)
+            else:
+                await self._holders.wait(sender, _connection(scope))
             reason = self._service.node.out_of_service
             if reason is not None:
                 raise Problem("out-of-service", reason)
@@ -545,7 +587,9 @@ class Edge:
                 return
             service, token = await self._asker(scope)
             scope.setdefault("state", {}).update(service=service, token=token)
-            with self._place(scope, holder(service.author.department, token.name)):
+            sender = holder(service.author.department, token.name)
+            await self._holders.wait(sender, _connection(scope))
+            with self._place(scope, sender):
                 await self._route(scope, receive, send, service, token)
         except Problem as problem:
             if token is None:

@@ -123,13 +123,17 @@ class AppConnection(JoinedProtocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Give the connection's place back, and tell the request under way.
 
-        Uvicorn tells only the newest one, which may still wait for its turn.
+        Uvicorn tells only the newest one, which may still wait for its turn. Requests and the timer
+        refer to the connection. They are dropped here, so that its memory is free at once.
         """
         self._place.leave()
         if self._answered is not None and not self._answered.response_complete:
             self._answered.disconnected = True
             self._answered.message_event.set()
         super().connection_lost(exc)
+        self._unset_keepalive_if_required()
+        self.pipeline.clear()
+        self._answered = self.cycle = None  # type: ignore[assignment]
 
     def data_received(self, data: bytes) -> None:
         """Parse bytes that have arrived, and limit the head and the trailers."""

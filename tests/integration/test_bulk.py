@@ -19,6 +19,7 @@ from founding import found_here
 
 from cli.demo.cluster import Cluster, free_ports
 from cli.xroad import Half, half_of, imported, records
+from contracts.exchanges import TOTAL_MAX
 from contracts.grants import Grant, GrantDecision, grant
 from ledger.records import Record
 from node.config import load_config
@@ -247,6 +248,17 @@ def test_entries_under_a_grant_that_was_revoked_cost_no_blocks(tmp_path: Path) -
         assert counts(answer) == (COUNT, 0, 0, COUNT)
         assert {each["code"] for each in answer["refusals"]} == {"grant-revoked"}
         assert sides.provider.node.events.height <= before + 10
+
+    run(tmp_path, scene)
+
+
+def test_entries_whose_sum_no_record_can_hold_are_refused_by_name(tmp_path: Path) -> None:
+    async def scene(sides: Sides) -> None:
+        huge = [each | {"size_bytes": 2**53 - 1} for each in sides.entries(range(2_000))]
+        answer = await sides.send("receipts", lines(huge))
+        fitting = TOTAL_MAX // 10**16  # each is rounded up to that
+        assert counts(answer) == (2_000, fitting, 0, 2_000 - fitting)
+        assert {each["code"] for each in answer["refusals"]} == {"invalid-lines"}
 
     run(tmp_path, scene)
 

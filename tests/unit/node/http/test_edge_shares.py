@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from node.http.edge import Share, Threads, Turns
+from node.http.edge import BEGINNING_S, HOLDERS_AT_ONCE, Share, Threads, TokenTurns, Turns
 from node.http.problems import Problem
 from node.shell.accepting import Places
 
@@ -74,5 +74,25 @@ def test_strangers_threads_serve_each_address_in_turn() -> None:
             group.create_task(request("neighbour"))
         assert done.index("neighbour") <= 2
         assert len(done) == 101
+
+    asyncio.run(scene())
+
+
+def test_a_flood_with_a_token_leaves_the_loop_and_other_holders_their_turns() -> None:
+    begun: list[str] = []
+    turns = TokenTurns(lambda: len(begun) * BEGINNING_S * 0.3)
+
+    async def request(holder: str) -> None:
+        await turns.wait(holder)
+        begun.append(holder)
+
+    async def scene() -> None:
+        holders = [*10 * HOLDERS_AT_ONCE * ["flood"], "other"]
+        tasks = [asyncio.create_task(request(each)) for each in holders]
+        while not all(each.done() for each in tasks):
+            before = len(begun)
+            await asyncio.sleep(0)
+            assert len(begun) - before <= HOLDERS_AT_ONCE
+        assert begun.index("other") == 5 and len(begun) == len(holders)
 
     asyncio.run(scene())

@@ -1,7 +1,9 @@
 """`node.http.server`: every phase of a request ends in time, whoever the client is."""
 
 import asyncio
+import gc
 import re
+import weakref
 from collections.abc import Awaitable, Callable
 from typing import Any
 
@@ -412,3 +414,21 @@ def test_a_request_that_waits_for_its_turn_to_be_read_has_more_time() -> None:
         assert client.after(HEAD_S + BODY_S + ONE_MORE_S)
 
     play(scene)
+
+
+def test_a_connection_that_is_reset_needs_no_collector_to_free_its_requests() -> None:
+    async def scene() -> None:
+        client = Client(deaf)
+        await client.say(PIPELINED_MAX * GET)
+        connection = weakref.ref(client.connection)
+        client.connection.connection_lost(ConnectionResetError())
+        await client.end()
+        await client.wait()
+        del client
+        assert connection() is None
+
+    gc.disable()
+    try:
+        node_loop.run(scene())
+    finally:
+        gc.enable()
