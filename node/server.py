@@ -265,12 +265,12 @@ def _check_temporary_folder() -> None:
 def _settle_memory() -> None:
     """Exclude all present objects from garbage collection, and collect the others less often.
 
-    Present objects stay, and most others are freed without the collector. Older objects are still
-    searched often enough: a flood leaves cycles among them.
+    Present objects stay, and most others are freed without the collector. A search of all objects
+    has to be rare: with thousands of connections it takes longer than an election.
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(GARBAGE_ALLOCATIONS, 3, 3)
+    gc.set_threshold(GARBAGE_ALLOCATIONS, 20, 20)
 
 
 def _assemble(node: Node, config: Config) -> Service:

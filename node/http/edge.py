@@ -794,6 +794,7 @@ class Edge:
                 await problem(scope, receive, headed)
             raise
         finally:
+            del headed  # it refers to itself, and would keep the request until a collection
             if status and scope["path"] not in STREAMS:
                 seconds = time.monotonic() - began_s
                 measures = self._service.node.measures
