@@ -759,16 +759,20 @@ class Edge:
         head: Message | None = None  # of an answer that may need room
         places = ExitStack()
 
+        async def at_once(message: Message) -> None:
+            nonlocal status
+            status = message.get("status", status)
+            await _send_in_parts(send, message)
+
         async def headed(message: Message) -> None:
-            nonlocal status, head
+            """It must not refer to itself: the cycle would keep the request until a collection."""
+            nonlocal head
             if message["type"] == "http.response.start":
                 own = dict(message["headers"])
-                ours = (each for each in self._headers() if each[0] not in own)
-                message["headers"] = [*message["headers"], *ours]
+                message["headers"] = self._with_ours(message["headers"])
                 if int(own.get(b"content-length", b"0")) > PART_BYTES:
                     head = message
                     return
-                status = message["status"]
             elif head is not None:
                 begun, head = head, None
                 size = len(message["body"])
@@ -776,11 +780,12 @@ class Edge:
                     try:
                         await self._room_for_answer(scope, places, size)
                     except Problem as problem:
-                        await problem.response()(scope, receive, headed)
+                        refusal = problem.response()
+                        refusal.raw_headers = self._with_ours(refusal.raw_headers)
+                        await refusal(scope, receive, at_once)
                         return
-                status = begun["status"]
-                await send(begun)
-            await _send_in_parts(send, message)
+                await at_once(begun)
+            await at_once(message)
 
         try:
             with places:
@@ -794,14 +799,14 @@ class Edge:
                 await problem(scope, receive, headed)
             raise
         finally:
-            del headed  # it refers to itself, and would keep the request until a collection
             if status and scope["path"] not in STREAMS:
                 seconds = time.monotonic() - began_s
                 measures = self._service.node.measures
                 measures.answered(_kind(scope), f"{status // 100}xx", seconds)
 
-    def _headers(self) -> list[tuple[bytes, bytes]]:
-        node = self._service.node
+    def _with_ours(self, own: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """Return an answer's own headers, and those of every answer that it does not set itself."""
+        node, names = self._service.node, dict(own)
         headers = [
             (b"cache-control", b"no-store"),  # unless the route allows it
             *SAFE_HEADERS,
@@ -812,7 +817,7 @@ class Edge:
         if certificate is not None:
             value = f"{certificate.tree_size}:{certificate.root.hex()}"
             headers.append((b"concordat-checkpoint", value.encode()))
-        return headers
+        return [*own, *(each for each in headers if each[0] not in names)]
 
 
 def _connection(scope: Scope) -> ConnectionPlace | None:
