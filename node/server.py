@@ -265,8 +265,8 @@ def _check_temporary_folder() -> None:
 def _settle_memory() -> None:
     """Exclude all present objects from garbage collection, and collect the others less often.
 
-    Present objects stay, and most others are freed without the collector. A search of all objects
-    has to be rare: with thousands of connections it takes longer than an election.
+    Present objects stay, and most others are freed without the collector. A full collection
+    has to be rare: with thousands of connections it takes longer than the election timeout.
     """
     gc.collect()
     gc.freeze()

@@ -291,7 +291,7 @@ def revoke(story: Story) -> None:
     for code in refused:
         story.summary.denied("civil-affairs", purpose, code)
     say(f"       {len(served)} served before; every later one refused: grant-revoked")
-    say("       a receipt from just before stays on the ledger, also if its data was stopped")
+    say("       an exchange that the revocation stopped may have a receipt, but got no data")
 
 
 def kill_leader(story: Story) -> None:

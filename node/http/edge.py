@@ -50,9 +50,10 @@ STRANGERS_AT_ONCE = 8
 """Requests without a token that begin in one iteration of the event loop."""
 
 BEGINNING_S = 0.04
+"""Seconds of one iteration of the loop in which requests with a token begin without waiting."""
+
 HOLDERS_AT_ONCE = 32
-"""Requests with a token begin at once for so many seconds of an iteration. Then so many begin in
-each further iteration."""
+"""Waiting requests with a token that begin in each later iteration."""
 
 
 class Share:
@@ -764,8 +765,8 @@ class Edge:
             status = message.get("status", status)
             await _send_in_parts(send, message)
 
+        # A function that calls itself is a reference cycle, and would keep the request in memory.
         async def headed(message: Message) -> None:
-            """It must not refer to itself: the cycle would keep the request until a collection."""
             nonlocal head
             if message["type"] == "http.response.start":
                 own = dict(message["headers"])
@@ -805,7 +806,7 @@ class Edge:
                 measures.answered(_kind(scope), f"{status // 100}xx", seconds)
 
     def _with_ours(self, own: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Return an answer's own headers, and those of every answer that it does not set itself."""
+        """Return an answer's headers with the node's standard headers. Its own take precedence."""
         node, names = self._service.node, dict(own)
         headers = [
             (b"cache-control", b"no-store"),  # unless the route allows it

@@ -600,7 +600,8 @@ class Intake:
     def _verified(self, asked: Sequence[_Question], results: Sequence[bool]) -> None:
         answers = iter(results)
         for raw, jobs in asked:
-            valid, fits = next(answers), next(answers) if len(jobs) > 1 else None
+            valid = next(answers)
+            fits = next(answers) if len(jobs) > 1 else None
             self._verification.result(raw, valid=valid, fits=fits)
             self._checked(raw)
 
