@@ -24,6 +24,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 
+import msgspec
+
 from consensus import messages as m
 from consensus.log import Log
 from consensus.messages import Append
@@ -48,8 +50,7 @@ class FollowerAnswer(Enum):
     IGNORED = "ignored"
 
 
-@dataclass(frozen=True, slots=True)
-class AppendOutcome:
+class AppendOutcome(msgspec.Struct, frozen=True):
     """The outcome of an append.
 
     index: the last index at which the log matches the leader's by index and term; 0 unless MATCHED.

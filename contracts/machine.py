@@ -157,8 +157,7 @@ class Refused:
     refusal: Refusal
 
 
-@dataclass(frozen=True, slots=True)
-class ExecutedBlock:
+class ExecutedBlock(msgspec.Struct, frozen=True):
     """The result of one entry.
 
     accepted: in order; their leaves start at `first_leaf_index`, and the header's leaf follows.

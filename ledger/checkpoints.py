@@ -13,9 +13,9 @@ Each node signs as a C2SP cosigner (c2sp.org/tlog-cosignature). Its signature co
 import base64
 import binascii
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Annotated
 
+import msgspec
 from msgspec import Meta
 
 from ledger.blocks import VoterSets
@@ -34,8 +34,7 @@ def origin(ledger_id: bytes) -> str:
     return ORIGIN_PREFIX + ledger_id.hex()
 
 
-@dataclass(frozen=True, slots=True)
-class Checkpoint:
+class Checkpoint(msgspec.Struct, frozen=True):
     """The tree at the end of the block at `height`: its size, ≥ 1, and its root, 32 bytes."""
 
     ledger_id: bytes

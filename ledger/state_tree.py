@@ -5,11 +5,11 @@ in which a store keeps the tree.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import sha256
 from typing import Annotated, TypeAlias
 
+import msgspec
 from msgspec import Meta
 
 from ledger import store_keys
@@ -351,8 +351,7 @@ With them, the update for a small block takes a third of the time.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class StateUpdate:
+class StateUpdate(msgspec.Struct, frozen=True):
     """The result of a batch of changes: the new root, and the pages to store by path."""
 
     root: bytes

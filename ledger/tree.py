@@ -9,10 +9,10 @@ It has at most 63 hashes however large the tree is.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
 from hashlib import sha256
 from typing import Annotated, TypeAlias
 
+import msgspec
 from msgspec import Meta
 
 from ledger.bounded import Recent
@@ -49,8 +49,7 @@ def grow(hashes: list[bytes], *, size: int, leaves: Iterable[bytes]) -> int:
     return size
 
 
-@dataclass(frozen=True, slots=True)
-class CompactRange:
+class CompactRange(msgspec.Struct, frozen=True):
     """The right edge of a tree: enough to append to it and to compute its root.
 
     size: number of leaves. hashes: roots of its complete subtrees, largest (leftmost) first. Raises

@@ -12,6 +12,8 @@ from itertools import islice
 from operator import itemgetter
 from typing import Any, Protocol
 
+import msgspec
+
 from contracts.consortium import RULES_KNOWN, genesis_state, genesis_voters
 from contracts.continuing import carried_state
 from contracts.machine import (
@@ -272,8 +274,7 @@ class StoreView(Protocol):
 # on it.
 
 
-@dataclass(frozen=True, slots=True)
-class Reached:
+class Reached(msgspec.Struct, frozen=True):
     """The progress that a batch brings to the store.
 
     height: the last block. signed_height: the last one that this node signed. certificate: the
@@ -489,8 +490,7 @@ KNOWN_VALUES_MAX = 4_096
 """Limit of state values that stay in memory: every block reads settings and nodes."""
 
 
-@dataclass(frozen=True, slots=True)
-class Appended:
+class Appended(msgspec.Struct, frozen=True):
     """The result of executing one entry: the block, its checkpoint and the voters before it."""
 
     block: ExecutedBlock

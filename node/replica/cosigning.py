@@ -9,6 +9,8 @@ from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from statistics import median_high, median_low
 
+import msgspec
+
 from ledger import evidence, store_keys
 from ledger.checkpoints import (
     SIGNED_CHECKPOINT,
@@ -76,8 +78,7 @@ CONTRARY_PER_NODE_MAX = 64
 """Limit of one node's signatures that contradict what this node executed; the oldest go."""
 
 
-@dataclass(frozen=True, slots=True)
-class Uncertified:
+class Uncertified(msgspec.Struct, frozen=True):
     """An executed block without a certificate: its checkpoint, and the voters who must sign it."""
 
     checkpoint: Checkpoint
@@ -85,8 +86,7 @@ class Uncertified:
     changes_voters: bool
 
 
-@dataclass(slots=True)
-class _Claim:
+class _Claim(msgspec.Struct):
     """A received signature. `valid` is None until it has been checked."""
 
     signed: SignedCheckpoint
@@ -121,8 +121,9 @@ def is_same_day(one: Certificate, other: Certificate) -> bool:
     The median of the signers' clocks decides; of two clocks in the middle, both. So no single clock
     can make two days one. The last certificate of each day is kept for good.
     """
-    first, second = ([each.timestamp_s // DAY_S for each in of.signers] for of in (one, other))
-    return all(middle(first) == middle(second) for middle in (median_low, median_high))
+    first = [each.timestamp_s // DAY_S for each in one.signers]
+    second = [each.timestamp_s // DAY_S for each in other.signers]
+    return median_low(first) == median_low(second) and median_high(first) == median_high(second)
 
 
 RECENT_MAX = 1_024
@@ -140,7 +141,8 @@ class Cosigning:
 
     certificate: the newest one, durable or on its way there. certified_height: its height, 0 if
     there is none. signed_height: the highest height that this node has signed, 0 if none.
-    contradicted: True once a certificate has contradicted this node's ledger.
+    contradicted: True once a certificate has contradicted this node's ledger. has_missed: True if
+    `sign_missed` may have work.
 
     Invariants: every height in `_executed` and `_claims` is above `certified_height`, except the
     newest block if this node signed it after others had certified it. `_executed` and `_changes`,
@@ -179,7 +181,7 @@ class Cosigning:
         self._forgers: set[NodeId] = set()  # nodes that sent invalid signatures of their own
         self.contradicted = False
         self._signatures_from = 1
-        self._has_missed = True
+        self.has_missed = True
         self.signed_height = self._load()
 
     def reached(self) -> Reached:
@@ -204,7 +206,7 @@ class Cosigning:
         gather |= changes
         required = required_sets(before, after)
         votes = any(self._node_id in voters for voters in required)
-        self._has_missed |= votes and not (gather and sign)
+        self.has_missed |= votes and not (gather and sign)
         if gather or self.uncertified_change() is not None:
             self._gather_for(Uncertified(checkpoint, required, changes))
             if gather and sign and votes and height > self.signed_height:
@@ -242,9 +244,9 @@ class Cosigning:
         idle: nothing waits to be executed. Otherwise the newest block can wait. The changes cannot,
         because signatures only go upwards.
         """
-        if not self._has_missed:
+        if not self.has_missed:
             return False
-        self._has_missed = not idle
+        self.has_missed = not idle
         signed_height = self.signed_height
         newest = (Height(self._chain.tip.height),) if idle else ()
         for height in (*self._changes, *newest):
@@ -602,11 +604,11 @@ class Cosigning:
     def _suffice(self, required: Sequence[Sequence[NodeId]], signers: Iterable[NodeId]) -> bool:
         """Return True if these signers make a certificate (rule 2)."""
         present = frozenset(signers)
-        return all(
-            len(present.intersection(voters))
-            >= signatures_needed(len(voters), lying_voters=self._lying_voters)
-            for voters in required
-        )
+        for voters in required:
+            needed = signatures_needed(len(voters), lying_voters=self._lying_voters)
+            if len(present.intersection(voters)) < needed:
+                return False
+        return True
 
     def _on(self, height: Height) -> list[tuple[NodeId, _Claim]]:
         """Return the voters' signatures on an executed block, sorted by signer."""

@@ -35,8 +35,9 @@ signatures are durable at the signers, and here with the next batch (`node.repli
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import NamedTuple, Protocol
+
+import msgspec
 
 from consensus import NodeId as ConsensusNodeId
 from ledger.records import Record
@@ -83,8 +84,7 @@ class SignatureChecker(Protocol):
         """Return True if `signature` is `public_key`'s signature of `message`."""
 
 
-@dataclass(frozen=True, slots=True)
-class Outside:
+class Outside(msgspec.Struct, frozen=True):
     """The parts of the outside that the replica may use."""
 
     store: StoreReader
@@ -115,8 +115,7 @@ class AttachmentJob(NamedTuple):
 Job = SignatureJob | AttachmentJob
 
 
-@dataclass(frozen=True, slots=True)
-class Watermark:
+class Watermark(msgspec.Struct, frozen=True):
     """The progress behind which a node must not fall, written beside its keys after each batch.
 
     batch_number: of the batch it belongs to. signed_height: highest checkpoint signed, 0 if none.
@@ -128,8 +127,7 @@ class Watermark:
     signed_height: int
 
 
-@dataclass(frozen=True, slots=True)
-class Batch:
+class Batch(msgspec.Struct, frozen=True):
     """One synced write: all of it or nothing.
 
     number: 1, 2, 3 … over the store's whole life.
@@ -142,23 +140,20 @@ class Batch:
     watermark: Watermark
 
 
-@dataclass(frozen=True, slots=True)
-class Send:
+class Send(msgspec.Struct, frozen=True):
     """A message (`node.replica.messages.PeerMessage`) for a peer."""
 
     peer: ConsensusNodeId
     message: object
 
 
-@dataclass(frozen=True, slots=True)
-class Persist:
+class Persist(msgspec.Struct, frozen=True):
     """A batch to write. The next one comes only after `persisted(batch.number)`."""
 
     batch: Batch
 
 
-@dataclass(frozen=True, slots=True)
-class Verify:
+class Verify(msgspec.Struct, frozen=True):
     """Signatures and attachments to check. The answer has one bool a job, in the same order.
 
     take(results): continues where the question was asked; the replica calls it. sender: for whom
@@ -170,16 +165,14 @@ class Verify:
     sender: Sender = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Accepted:
+class Accepted(msgspec.Struct, frozen=True):
     """The outcome of a record that is in the ledger."""
 
     height: Height
     leaf_index: LeafIndex
 
 
-@dataclass(frozen=True, slots=True)
-class Rejected:
+class Rejected(msgspec.Struct, frozen=True):
     """The outcome of a record that is not in the ledger. This node does not send it again.
 
     While the record is valid, any member can hand it in again, and the ledger may accept it then.
@@ -192,39 +185,34 @@ class Rejected:
     retry_after_ms: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Settled:
+class Settled(msgspec.Struct, frozen=True):
     """The outcome of a record that this node submitted."""
 
     record_id: bytes
     outcome: Accepted | Rejected
 
 
-@dataclass(frozen=True, slots=True)
-class Executed:
+class Executed(msgspec.Struct, frozen=True):
     """News that the blocks first … last are executed and durable on this node; first ≤ last."""
 
     first: Height
     last: Height
 
 
-@dataclass(frozen=True, slots=True)
-class Certified:
+class Certified(msgspec.Struct, frozen=True):
     """News that every block up to `height` is certified, and durable on this node."""
 
     height: Height
 
 
-@dataclass(frozen=True, slots=True)
-class BarrierReady:
+class BarrierReady(msgspec.Struct, frozen=True):
     """The answer to a read barrier. height: None if there was no leader to ask; try again."""
 
     token: int
     height: Height | None
 
 
-@dataclass(frozen=True, slots=True)
-class Alarm:
+class Alarm(msgspec.Struct, frozen=True):
     """An alarm that an operator must look at. code: of `node.replica.alarms`."""
 
     code: str
@@ -234,13 +222,11 @@ class Alarm:
         assert self.code in ALARMS, f"{self.code} is not in the table of alarms"
 
 
-@dataclass(frozen=True, slots=True)
-class MembersChanged:
+class MembersChanged(msgspec.Struct, frozen=True):
     """News that `Replica.members`, or their addresses and keys in the state, have changed."""
 
 
-@dataclass(frozen=True, slots=True)
-class KeySpent:
+class KeySpent(msgspec.Struct, frozen=True):
     """An order never to use this key again. standing: a final one (`node.replica.standing`)."""
 
     standing: str

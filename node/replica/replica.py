@@ -597,8 +597,11 @@ class Replica:
 
     def _execute(self) -> bool:
         """Execute what is committed and checked. Returns True if there was something."""
+        idle = self._execution.is_idle
+        if idle and not self._cosigning.has_missed:
+            return False
         good = self._may_sign
-        worked = good and self._cosigning.sign_missed(idle=self._execution.is_idle)
+        worked = good and self._cosigning.sign_missed(idle=idle)
         try:
             worked |= self._execution.execute(sign=good)
         except RulesUnknown as unknown:

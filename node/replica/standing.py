@@ -26,8 +26,10 @@ this node is in a later term, or knows the leader of that one.
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from enum import Enum
+from functools import cached_property
+
+import msgspec
 
 from consensus import Raft, messages
 from ledger import store_keys
@@ -60,8 +62,7 @@ _REMEMBERED: Decoder[Remembered] = Decoder(
 )
 
 
-@dataclass(frozen=True, slots=True)
-class Promise:
+class Promise(msgspec.Struct, frozen=True):
     """A vote in `term` (index 0), or an acknowledgement in `term` of the log up to `index`.
 
     seal: made by the node that promised it (`consensus.ready.Proposals.seal`).
@@ -170,7 +171,7 @@ class Standing(Enum):
     OUTDATED = "outdated"
     CONTINUED = "continued"
 
-    @property
+    @cached_property
     def is_final(self) -> bool:
         """True if only a new key, a newer version or another ledger ends this state."""
         return self in (Standing.OUTDATED, Standing.CONTINUED) or self.spends_key

@@ -9,6 +9,7 @@ cut off before LevelDB sees it (`node.shell.store.torn_end`).
 import asyncio
 import os
 import re
+import struct
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -48,6 +49,7 @@ from node.shell.watching import Alarms
 # of it.
 
 _BODY_BYTES = 24 + 33
+_NUMBERS = struct.Struct(">QQQ")
 _SLOT_BYTES = 32 + _BODY_BYTES
 _NOTHING = Watermark(batch_number=0, term=0, vote=None, signed_height=0)
 
@@ -80,8 +82,7 @@ class WatermarkFile:
     def write(self, mark: Watermark) -> None:
         """Replace the older slot. Raises Unavailable."""
         vote = bytes(33) if mark.vote is None else b"\x01" + mark.vote
-        numbers = (mark.batch_number, mark.term, mark.signed_height)
-        body = b"".join(number.to_bytes(8, "big") for number in numbers) + vote
+        body = _NUMBERS.pack(mark.batch_number, mark.term, mark.signed_height) + vote
         slot = sha256(body).digest() + body
         try:
             os.pwrite(self._file, slot, (mark.batch_number % 2) * _SLOT_BYTES)
@@ -107,9 +108,7 @@ def _parse(slot: bytes) -> Watermark | None:
     if len(slot) != _SLOT_BYTES or sha256(slot[32:]).digest() != slot[:32]:
         return None
     body = slot[32:]
-    batch_number, term, signed_height = (
-        int.from_bytes(body[at : at + 8], "big") for at in (0, 8, 16)
-    )
+    batch_number, term, signed_height = _NUMBERS.unpack_from(body)
     vote = body[25:] if body[24] else None
     return Watermark(batch_number, term, vote, signed_height)
 
