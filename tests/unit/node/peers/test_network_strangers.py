@@ -39,6 +39,7 @@ from node.peers.frames import (
     read_frame,
 )
 from node.peers.tls import make_context
+from node.shell.accepting import Pace
 
 
 def goodbyes(frames: list[tuple[FrameType, bytes]]) -> list[Goodbye]:
@@ -275,3 +276,18 @@ async def test_a_peer_with_an_impossible_address_is_unavailable_and_harms_no_oth
         assert not a.network.send(lost.node_id, b"x")
         with pytest.raises(PeerUnavailable):
             await anext(a.network.call(lost.node_id, "echo", b"", timeout_s=5))
+
+
+@on_the_products_loop
+async def test_a_members_short_messages_are_read_while_strangers_keep_the_port_busy(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    ports = ports_of("a", "b")
+    a, b = make_node("a", ports), make_node("b", ports)
+    async with running(a, b):
+        await meet(a, b)
+        with monkeypatch.context() as busy:
+            busy.setattr(Pace, "wait_s", lambda *_: 3_600.0)  # no piece gets a turn
+            assert a.network.send(b.id, b"heartbeat")
+            await b.heard.until(lambda: bool(b.heard.messages))
+        assert b.heard.messages == [(a.id, b"heartbeat")]
