@@ -356,7 +356,10 @@ def lines_fault(lines: Sequence[ReceiptLine | Line], items: Sequence[bytes]) -> 
 
 
 def receipts(context: Context, body: Receipts) -> Refusal | None:
-    """Record the exchanges that a provider is about to deliver."""
+    """Record the exchanges that a provider is about to deliver.
+
+    `standing` refuses them if their grant is revoked, suspended or over.
+    """
     refusal = _misfit(context, body.lines)
     if refusal is not None:
         return refusal

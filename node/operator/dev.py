@@ -364,7 +364,8 @@ def _explain(base: Path, addresses: dict[str, str], grant_id: str) -> None:
     """Print addresses, tokens, and a line for each thing to try."""
     urls = {name: f"http://{address}" for name, address in addresses.items()}
     desk, app = urls["service-desk"], _secret("service-desk", "app")
-    program = shlex.quote(str(Path(sysconfig.get_path("scripts")) / "concordat"))
+    scripts = sysconfig.get_path("scripts")
+    program = shlex.quote(str(Path(scripts) / "concordat"))
     genesis = shlex.quote(str(base / "service-desk" / "genesis.json"))
     steward = _secret("tax-office", "steward")
     click.echo(f"open {urls['tax-office']}/console in a browser, and sign in with {steward}")
@@ -375,9 +376,14 @@ def _explain(base: Path, addresses: dict[str, str], grant_id: str) -> None:
     click.echo(f"  export GRANT={grant_id}")
     click.echo(f"  export GENESIS={genesis}")
     click.echo(f"\nyour own data: edit {base}/DEPARTMENT/node.toml, then: kill -HUP {os.getpid()}")
-    click.echo("\ndepartments; tokens are the same after each start:")
+    click.echo("\ndepartments, with tokens that are the same after each start:")
     for name, url in urls.items():
-        click.echo(f"  {name:13} {url}  {_secret(name, '')}{'|'.join(ROLES)}")
+        click.echo(f"  {name:13} {url}  {_secret(name, 'steward')}")
+    others = ", ".join(role for role in ROLES if role != "steward")
+    click.echo(f"  for another role, replace steward by one of: {others}")
+    click.echo("\nfor the command line as the tax office, also for each `next:` that it prints:")
+    click.echo(f'  export PATH={shlex.quote(scripts)}:"$PATH"')
+    click.echo(f"  export CONCORDAT_URL={urls['tax-office']} CONCORDAT_TOKEN={steward}")
     purpose = "--purpose dpv:ResearchAndDevelopment"
     asked = f"{purpose} --legal-basis dpv:Consent"
 
@@ -412,7 +418,7 @@ def _explain(base: Path, addresses: dict[str, str], grant_id: str) -> None:
         "see what waits for the tax office, then approve or refuse": command(
             "grant list --waits-for me", "tax-office"
         ),
-        "approve it, by the beginning of its id": command("grant approve GRANT", "tax-office"),
+        "approve it, with the id from that list": command("grant approve LISTED_ID", "tax-office"),
         "end the first grant: nothing more goes out": command(
             f"grant revoke {grant_id[:16]} --reason enough", "registry"
         ),

@@ -638,7 +638,10 @@ class Replica:
             self._send(*question)
 
     def _hand_over(self) -> bool:
-        """Hand the next batch to the shell, if there is one and none is in flight."""
+        """Hand the next batch to the shell, if there is one and none is in flight.
+
+        This node's new signatures leave `later`: once that batch is durable.
+        """
         if self._buffer.in_flight:
             return False
         unwritten = self.raft.take_unwritten()

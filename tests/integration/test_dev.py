@@ -104,6 +104,7 @@ def test_a_developer_pastes_what_is_printed_and_adds_data_of_their_own(tmp_path:
         [listed] = re.findall(r"^  (.* grant list .*)$", log, re.MULTILINE)
         propose = re.sub(" grant list .* --url", " dataset propose trees --url", listed)
         wait_for(lambda: "species" in paste(f"{propose} || true"), "the source to be there")
+        assert "registry/residents" in paste(f"{exports}; concordat grant list")
         [revoke] = re.findall(r"^  (.* grant revoke .*)$", log, re.MULTILINE)
         paste(revoke)
     with developing(tmp_path) as second:
