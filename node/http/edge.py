@@ -55,6 +55,9 @@ BEGINNING_S = 0.04
 HOLDERS_AT_ONCE = 32
 """Waiting requests with a token that begin in each later iteration."""
 
+BYTES_PER_REQUEST = 8 * 1024
+"""Bytes of a body that count as one more of these requests. Parsing them takes up to 1.3 ms."""
+
 
 class Share:
     """The places of one kind of request."""
@@ -101,41 +104,46 @@ class Share:
 
 
 class TurnQueue:
-    """Requests without a token that wait, each kind of sender in turn.
+    """Requests that wait, each kind of sender in turn.
 
     The turn of a request whose connection has ended is False. Others then pass it.
     """
 
     def __init__(self) -> None:
-        self._turns: dict[Hashable, deque[asyncio.Future[bool]]] = {}
+        self._turns: dict[Hashable, deque[tuple[asyncio.Future[bool], int]]] = {}
 
     def __len__(self) -> int:
         """Return the number of senders whose requests wait."""
         return len(self._turns)
 
-    def join(self, sender: Hashable, connection: ConnectionPlace | None) -> asyncio.Future[bool]:
-        """Let a request wait. Returns its turn, which becomes True once it may go on."""
+    def join(
+        self, sender: Hashable, connection: ConnectionPlace | None, weight: int = 1
+    ) -> asyncio.Future[bool]:
+        """Let a request wait. Returns its turn, which becomes True once it may go on.
+
+        weight: its work, in usual requests, at least 1.
+        """
         turn: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         if connection is not None:
             if connection.is_over:
                 turn.set_result(False)
                 return turn
             connection.turn = turn
-        self._turns.setdefault(sender, deque()).append(turn)
+        self._turns.setdefault(sender, deque()).append((turn, weight))
         return turn
 
-    def call(self) -> bool:
-        """Let the next request go on. Returns False if none waits."""
+    def call(self) -> int:
+        """Let the next request go on. Returns its weight, or 0 if none waits."""
         while self._turns:
             sender = next(iter(self._turns))
             turns = self._turns.pop(sender)
-            turn = turns.popleft()
+            turn, weight = turns.popleft()
             if turns:
                 self._turns[sender] = turns
             if not turn.done():
                 turn.set_result(True)
-                return True
-        return False
+                return weight
+        return 0
 
 
 class Turns:
@@ -182,7 +190,8 @@ class TokenTurns:
     """The turns of requests with a token, if so many come that they would fill an iteration.
 
     Places do not limit these: a request that never waits gives its place back before the next one
-    begins. Thousands of them kept a leader from its heartbeats.
+    begins. Thousands of them kept a leader from its heartbeats. A request takes another turn once
+    its body is read, because a client can end hundreds of bodies at the same moment.
     Invariant: while a request waits, `_began_s` is set and `_go_on` is scheduled.
     """
 
@@ -191,13 +200,18 @@ class TokenTurns:
         self._queue = TurnQueue()
         self._began_s: float | None = None
 
-    async def wait(self, holder: str, connection: ConnectionPlace | None = None) -> None:
-        """Wait until a holder's request may begin. Raises ClientDisconnect."""
+    async def wait(
+        self, holder: str, connection: ConnectionPlace | None = None, *, body_bytes: int = 0
+    ) -> None:
+        """Wait until a holder's request may go on. Raises ClientDisconnect.
+
+        body_bytes: size of the body that the request parses next.
+        """
         if self._began_s is None:
             self._begin()
         elif self._queue or self._clock() - self._began_s > BEGINNING_S:
-            is_open = await self._queue.join(holder, connection)
-            if not is_open:
+            weight = 1 + body_bytes // BYTES_PER_REQUEST
+            if not await self._queue.join(holder, connection, weight):
                 raise ClientDisconnect
 
     def _begin(self) -> None:
@@ -207,8 +221,9 @@ class TokenTurns:
     def _go_on(self) -> None:
         self._began_s = None
         if self._queue:
-            for _ in range(HOLDERS_AT_ONCE):
-                self._queue.call()
+            left = HOLDERS_AT_ONCE
+            while left > 0 and self._queue:
+                left -= self._queue.call()
             self._begin()
 
 
@@ -535,7 +550,8 @@ class Edge:
             assert self._make_pages is not None, "else there are no pages"
             self._pages = asyncio.ensure_future(self._make_pages(self._service))
         pages = await asyncio.shield(self._pages)
-        visitor = pages.visitor(_header(scope, b"cookie").decode("latin-1"))
+        cookies = _header(scope, b"cookie").decode("latin-1")
+        visitor = pages.visitor(cookies)
         sender = ""
         if visitor is not None:
             sender = holder(visitor.service.author.department, visitor.token.name)
@@ -547,8 +563,6 @@ class Edge:
             reason = self._service.node.out_of_service
             if reason is not None:
                 raise Problem("out-of-service", reason)
-            if visitor is not None:
-                scope.setdefault("state", {}).update(session=visitor)
             self._check_whole(scope["path"])
             if visitor is None:
                 if scope["method"] != "POST":
@@ -558,11 +572,14 @@ class Edge:
                 with self._forms.place(source, places_max=FORMS_MAX), ExitStack() as places:
                     raw = await self._body(receive, FORM_BYTES_MAX, source, places)
                 if raw is not None:
+                    await self._turn(scope)
                     await pages(scope, _again(raw, receive), send)
                 return
             with self._place(scope, sender), ExitStack() as places:
                 raw = await self._body(receive, LONG_FORM_BYTES_MAX, sender, places)
                 if raw is not None:
+                    await self._holders.wait(sender, _connection(scope), body_bytes=len(raw))
+                    scope["state"]["session"] = pages.visitor(cookies)  # it may have ended since
                     await pages(scope, _again(raw, receive), send)
         except Problem as problem:
             try:
@@ -683,6 +700,10 @@ class Edge:
             raw = await self._body(receive, limit, sender, places)
             if raw is None:
                 return
+            if raw:
+                await self._holders.wait(sender, _connection(scope), body_bytes=len(raw))
+            if (await self._asker(scope))[1] != token:  # it may have ended since the head came
+                raise Problem("unknown-token", f"{token.name} has changed during the request")
             if is_post and path == EXCHANGES and token.role in APP_ROLES:
                 with self._room(scope, EXCHANGE_BYTES):
                     pass

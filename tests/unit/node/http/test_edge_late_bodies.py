@@ -1,0 +1,124 @@
+"""`node.http.edge`: a client gains nothing if it holds back the end of a body."""
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import Any
+
+import node_loop
+import pytest
+from founding import founded
+from starlette.types import ASGIApp
+
+from node.config import load_config
+from node.console.sessions import COOKIE
+from node.http import edge
+from node.http.app import make_app
+from node.http.tokens import Tokens
+from node.server import running
+
+OFFER = {
+    "name": "trees",
+    "title": "Trees",
+    "fields": [{"name": "species", "type": "text", "meaning": "kind of tree"}],
+    "classification": "internal",
+    "sharing": "conditional",
+}
+
+FORM = {"content-type": "application/x-www-form-urlencoded", "origin": "http://localhost"}
+
+
+async def post(
+    app: ASGIApp,
+    path: str,
+    headers: dict[str, str],
+    body: bytes,
+    before_body: Callable[[], Awaitable[Any]] = lambda: asyncio.sleep(0),
+) -> tuple[int, dict[bytes, bytes], bytes]:
+    """Send a head, await `before_body`, and send the body. Returns status, headers and body."""
+    sent: list[Any] = []
+
+    async def receive() -> Any:
+        await before_body()
+        return {"type": "http.request", "body": body}
+
+    async def send(message: Any) -> None:
+        sent.append(message)
+
+    named = {"host": "localhost", "content-type": "application/json"} | headers
+    scope = {"type": "http", "method": "POST", "path": path, "query_string": b""}
+    encoded = [(name.encode(), value.encode()) for name, value in named.items()]
+    await app(scope | {"headers": encoded}, receive, send)
+    return sent[0]["status"], dict(sent[0]["headers"]), b"".join(m["body"] for m in sent[1:])
+
+
+@pytest.mark.parametrize(("revoked", "status"), [("ann", 401), ("nobody", 201)])
+def test_a_token_that_is_revoked_before_its_body_comes_writes_nothing(
+    tmp_path: Path, revoked: str, status: int
+) -> None:
+    folder = founded(tmp_path)
+    tokens = Tokens(folder / "tokens.json")
+    secret = tokens.add(name="ann", role="steward", expires_at_ms=2**62)
+
+    async def revoke() -> None:
+        tokens.revoke(revoked)
+
+    async def scene() -> None:
+        async with running(load_config(folder / "node.toml")) as service:
+            headers, body = {"authorization": f"Bearer {secret}"}, json.dumps(OFFER).encode()
+            answer = await post(make_app(service), "/v1/datasets", headers, body, revoke)
+            assert answer[0] == status, answer
+
+    node_loop.run(scene())
+
+
+@pytest.mark.parametrize(("revoked", "signs_in"), [("ann", True), ("nobody", False)])
+def test_a_session_that_ends_before_its_form_comes_has_to_sign_in(
+    tmp_path: Path, revoked: str, signs_in: bool
+) -> None:
+    folder = founded(tmp_path)
+    tokens = Tokens(folder / "tokens.json")
+    secret = tokens.add(name="ann", role="steward", expires_at_ms=2**62)
+
+    async def revoke() -> None:
+        tokens.revoke(revoked)
+
+    async def scene() -> None:
+        async with running(load_config(folder / "node.toml")) as service:
+            app, path = make_app(service), "/console/waiting"
+            _, headers, _ = await post(app, path, FORM, f"secret={secret}".encode())
+            cookie = headers[b"set-cookie"].decode().partition(";")[0]
+            assert cookie.startswith(COOKIE)
+            _, _, page = await post(app, path, FORM | {"cookie": cookie}, b"title=Trees", revoke)
+            assert (b'name="secret"' in page) == signs_in
+
+    node_loop.run(scene())
+
+
+def test_bodies_that_end_at_the_same_moment_are_parsed_a_few_at_a_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(edge, "BEGINNING_S", -1.0)  # the loop has no time to spare
+    folder = founded(tmp_path)
+    secret = Tokens(folder / "tokens.json").add(name="app", role="app", expires_at_ms=2**62)
+    headers, body = {"authorization": f"Bearer {secret}"}, b"[" * edge.LARGE_BYTES
+    count = 40
+
+    async def scene() -> None:
+        async with running(load_config(folder / "node.toml")) as service:
+            app, all_begun = make_app(service), asyncio.Barrier(count)
+            requests = [
+                asyncio.create_task(post(app, "/v1/exchanges", headers, body, all_begun.wait))
+                for _ in range(count)
+            ]
+            answered = 0
+            while answered < count:
+                await asyncio.sleep(0)
+                before, answered = answered, sum(each.done() for each in requests)
+                assert (answered - before - 1) * len(body) <= (
+                    edge.HOLDERS_AT_ONCE * edge.BYTES_PER_REQUEST
+                )
+            assert {each.result()[0] for each in requests} == {422}
+
+    node_loop.run(scene())
