@@ -358,7 +358,7 @@ def lines_fault(lines: Sequence[ReceiptLine | Line], items: Sequence[bytes]) -> 
 def receipts(context: Context, body: Receipts) -> Refusal | None:
     """Record the exchanges that a provider is about to deliver.
 
-    `standing` refuses them if their grant is revoked, suspended or over.
+    Each grant has to allow an exchange now (`standing`). A revoked one does not.
     """
     refusal = _misfit(context, body.lines)
     if refusal is not None:

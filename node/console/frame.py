@@ -7,13 +7,14 @@ from functools import partial
 from hashlib import sha256
 from pathlib import Path
 from typing import Any, TypeVar
-from urllib.parse import urlencode
+from urllib.parse import parse_qsl, urlencode
 from zoneinfo import ZoneInfo
 
 import structlog
 from anyio.to_thread import run_sync
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup
+from starlette.datastructures import FormData
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, PlainTextResponse, RedirectResponse, Response
@@ -65,6 +66,7 @@ KINDS = {
 }
 """Media types of the files in `static/`."""
 
+FORM_TYPE = "application/x-www-form-urlencoded"
 FORM_FIELDS_MAX = 2_000
 
 STRANGERS_MAX = 2
@@ -175,8 +177,6 @@ class Console:
             shown = _problem_page(visit, problem)
         except NotCounted:
             shown = _problem_page(visit, Problem("not-counted", ""))
-        except HTTPException as error:  # the form cannot be read
-            shown = _problem_page(visit, Problem("invalid-request", str(error.detail)))
         except Unavailable:
             shown = _problem_page(visit, Problem("disk-unavailable", ""))
         except ClientDisconnect:
@@ -198,11 +198,12 @@ class Console:
         """Let the page answer if the person may see it. Raises Problem."""
         if visit.request.method == "POST":
             signin.check_origin(visit.request)
-            if "multipart" in visit.request.headers.get("content-type", "").lower():
+            kind = visit.request.headers.get("content-type", "").lower()
+            if "multipart" in kind:
                 # No page sends such a form. Its sender could choose any of Python's codecs.
                 raise Problem("invalid-request", "")
-            form = await visit.request.form(max_files=0, max_fields=FORM_FIELDS_MAX)
-            visit.typed = tidied(form)
+            raw = await visit.request.body() if kind.startswith(FORM_TYPE) else b""
+            visit.typed = await self.in_thread(visit, _parse_form, raw)
             visit.sent = True
         headers: tuple[tuple[str, str], ...] = ()
         if page.roles != EVERYBODY:
@@ -367,6 +368,17 @@ def _query(visit: Visit) -> list[tuple[str, str]]:
     """Return what the address asks of the page itself."""
     items = visit.request.query_params.multi_items()
     return [each for each in items if each[0] not in ("lang", answers.NAME)]
+
+
+def _parse_form(raw: bytes) -> FormData:
+    """Read a form (WHATWG URL §5.1). Blocks: a megabyte can take a second. Raises Problem."""
+    try:
+        fields = parse_qsl(
+            raw.decode("latin-1"), keep_blank_values=True, max_num_fields=FORM_FIELDS_MAX
+        )
+    except ValueError:
+        raise Problem("invalid-request", f"a form has at most {FORM_FIELDS_MAX} fields") from None
+    return tidied(FormData([*fields]))
 
 
 def _let_in(visit: Visit, session: Session) -> None:

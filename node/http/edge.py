@@ -50,13 +50,10 @@ STRANGERS_AT_ONCE = 8
 """Requests without a token that begin in one iteration of the event loop."""
 
 BEGINNING_S = 0.04
-"""Seconds of one iteration of the loop in which requests with a token begin without waiting."""
+"""Seconds of one iteration of the loop in which requests with a token may go on."""
 
 HOLDERS_AT_ONCE = 32
-"""Waiting requests with a token that begin in each later iteration."""
-
-BYTES_PER_REQUEST = 8 * 1024
-"""Bytes of a body that count as one more of these requests. Parsing them takes up to 1.3 ms."""
+"""Waiting requests with a token that are called at a time."""
 
 
 class Share:
@@ -110,18 +107,19 @@ class TurnQueue:
     """
 
     def __init__(self) -> None:
-        self._turns: dict[Hashable, deque[tuple[asyncio.Future[bool], int]]] = {}
+        self._turns: dict[Hashable, deque[asyncio.Future[bool]]] = {}
 
     def __len__(self) -> int:
         """Return the number of senders whose requests wait."""
         return len(self._turns)
 
     def join(
-        self, sender: Hashable, connection: ConnectionPlace | None, weight: int = 1
+        self, sender: Hashable, connection: ConnectionPlace | None, *, has_place: bool = False
     ) -> asyncio.Future[bool]:
         """Let a request wait. Returns its turn, which becomes True once it may go on.
 
-        weight: its work, in usual requests, at least 1.
+        has_place: True if it holds a place. Then it passes its sender's other requests, which would
+        take further places.
         """
         turn: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         if connection is not None:
@@ -129,21 +127,25 @@ class TurnQueue:
                 turn.set_result(False)
                 return turn
             connection.turn = turn
-        self._turns.setdefault(sender, deque()).append((turn, weight))
+        turns = self._turns.setdefault(sender, deque())
+        if has_place:
+            turns.appendleft(turn)
+        else:
+            turns.append(turn)
         return turn
 
-    def call(self) -> int:
-        """Let the next request go on. Returns its weight, or 0 if none waits."""
+    def call(self) -> bool:
+        """Let the next request go on. Returns False if none waits."""
         while self._turns:
             sender = next(iter(self._turns))
             turns = self._turns.pop(sender)
-            turn, weight = turns.popleft()
+            turn = turns.popleft()
             if turns:
                 self._turns[sender] = turns
             if not turn.done():
                 turn.set_result(True)
-                return weight
-        return 0
+                return True
+        return False
 
 
 class Turns:
@@ -189,42 +191,59 @@ class Turns:
 class TokenTurns:
     """The turns of requests with a token, if so many come that they would fill an iteration.
 
-    Places do not limit these: a request that never waits gives its place back before the next one
-    begins. Thousands of them kept a leader from its heartbeats. A request takes another turn once
-    its body is read, because a client can end hundreds of bodies at the same moment.
-    Invariant: while a request waits, `_began_s` is set and `_go_on` is scheduled.
+    Places alone do not limit the work of one iteration: a quick request gives its place back before
+    the next one begins. A request takes another turn once its body is read, because a client can
+    end hundreds of bodies at the same moment.
+
+    _began_s: when the first request of this iteration went on. _called: requests that have left
+    the queue, and wait in their order for an iteration with time.
+    Invariant: while a request waits or `_began_s` is set, `_is_due` is True: `_go_on` is scheduled.
     """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._queue = TurnQueue()
         self._began_s: float | None = None
+        self._called = 0
+        self._is_due = False
 
     async def wait(
-        self, holder: str, connection: ConnectionPlace | None = None, *, body_bytes: int = 0
+        self, holder: str, connection: ConnectionPlace | None = None, *, has_place: bool = False
     ) -> None:
         """Wait until a holder's request may go on. Raises ClientDisconnect.
 
-        body_bytes: size of the body that the request parses next.
+        has_place: as for `TurnQueue.join`.
         """
-        if self._began_s is None:
-            self._begin()
-        elif self._queue or self._clock() - self._began_s > BEGINNING_S:
-            weight = 1 + body_bytes // BYTES_PER_REQUEST
-            if not await self._queue.join(holder, connection, weight):
-                raise ClientDisconnect
+        if not self._queue and not self._called and self._has_time():
+            return
+        if not await self._queue.join(holder, connection, has_place=has_place):
+            raise ClientDisconnect
+        self._called += 1
+        try:
+            while not self._has_time():
+                await asyncio.sleep(0)
+        finally:
+            self._called -= 1
 
-    def _begin(self) -> None:
+    def _has_time(self) -> bool:
+        """Return True if one more request may go on in this iteration. The first always may."""
+        if self._began_s is not None:
+            return self._clock() - self._began_s <= BEGINNING_S
         self._began_s = self._clock()
-        asyncio.get_running_loop().call_soon(self._go_on)
+        self._plan()
+        return True
+
+    def _plan(self) -> None:
+        if not self._is_due:
+            self._is_due = True
+            asyncio.get_running_loop().call_soon(self._go_on)
 
     def _go_on(self) -> None:
-        self._began_s = None
-        if self._queue:
-            left = HOLDERS_AT_ONCE
-            while left > 0 and self._queue:
-                left -= self._queue.call()
-            self._begin()
+        self._began_s, self._is_due = None, False
+        if self._queue or self._called:
+            for _ in range(0 if self._called else HOLDERS_AT_ONCE):
+                self._queue.call()
+            self._plan()
 
 
 class Threads:
@@ -577,11 +596,13 @@ class Edge:
                 return
             with self._place(scope, sender), ExitStack() as places:
                 raw = await self._body(receive, LONG_FORM_BYTES_MAX, sender, places)
+                if raw:
+                    await self._holders.wait(sender, _connection(scope), has_place=True)
                 if raw is not None:
-                    await self._holders.wait(sender, _connection(scope), body_bytes=len(raw))
                     scope["state"]["session"] = pages.visitor(cookies)  # it may have ended since
                     await pages(scope, _again(raw, receive), send)
         except Problem as problem:
+            await (self._holders.wait(sender, _connection(scope)) if sender else self._turn(scope))
             try:
                 with self._place(scope, sender) if sender else nullcontext():
                     await pages.refuse(problem, scope, receive, send)
@@ -701,7 +722,7 @@ class Edge:
             if raw is None:
                 return
             if raw:
-                await self._holders.wait(sender, _connection(scope), body_bytes=len(raw))
+                await self._holders.wait(sender, _connection(scope), has_place=True)
             if (await self._asker(scope))[1] != token:  # it may have ended since the head came
                 raise Problem("unknown-token", f"{token.name} has changed during the request")
             if is_post and path == EXCHANGES and token.role in APP_ROLES:

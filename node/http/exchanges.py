@@ -105,7 +105,10 @@ async def exchange(
         raise Problem("key-reused", f"{idempotency_key} stands for another exchange") from None
     except ExchangeRefused as error:
         raise _problem(error) from None
-    return await _first_page(service, received, token.name, room)
+    page = await _first_page(service, received, token.name, room)
+    if not service.tokens.still_count(token, service.node.clock.now_ms()):
+        raise Problem("unknown-token", f"{token.name} has ended during the exchange")
+    return page
 
 
 @router.get("")

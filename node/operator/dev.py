@@ -381,7 +381,7 @@ def _explain(base: Path, addresses: dict[str, str], grant_id: str) -> None:
         click.echo(f"  {name:13} {url}  {_secret(name, 'steward')}")
     others = ", ".join(role for role in ROLES if role != "steward")
     click.echo(f"  for another role, replace steward by one of: {others}")
-    click.echo("\nfor the command line as the tax office, also for each `next:` that it prints:")
+    click.echo("\nfor short commands as the tax office's steward:")
     click.echo(f'  export PATH={shlex.quote(scripts)}:"$PATH"')
     click.echo(f"  export CONCORDAT_URL={urls['tax-office']} CONCORDAT_TOKEN={steward}")
     purpose = "--purpose dpv:ResearchAndDevelopment"

@@ -640,7 +640,7 @@ class Replica:
     def _hand_over(self) -> bool:
         """Hand the next batch to the shell, if there is one and none is in flight.
 
-        This node's new signatures leave `later`: once that batch is durable.
+        This node sends its new signatures only once that batch is durable.
         """
         if self._buffer.in_flight:
             return False

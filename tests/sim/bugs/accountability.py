@@ -8,8 +8,8 @@ ACCOUNTABILITY = (
         "A5",
         (
             "node.replica.cosigning:Cosigning._suffice",
-            ">= signatures_needed(",
-            ">= -1 + signatures_needed(",
+            "< needed",
+            "< needed - 1",
         ),
     ),
     bug(

@@ -65,7 +65,7 @@ REPLICATION = (
         (
             "consensus.following:_judge",
             "verdict = proposals.check(entry, previous_hash)",
-            "verdict = Verdict.ACCEPT",
+            "verdict = EntryVerdict.ACCEPT",
         ),
         (
             "consensus.following:receive_append",

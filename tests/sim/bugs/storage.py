@@ -36,7 +36,7 @@ STORAGE = (
             "torn, self.torn = self.torn, None\n"
             "        if torn is not None:\n"
             "            puts = dict(list(torn.puts.items())[: len(torn.puts) // 2 + 1])\n"
-            "            self._apply(replace(torn, puts=puts, deletes=()))",
+            "            self._apply(type(torn)(torn.number, puts, (), torn.watermark))",
         ),
         temper="power fails",
     ),

@@ -4,7 +4,9 @@ import asyncio
 import threading
 import time
 from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
+from urllib.parse import parse_qsl, unquote
 
 import httpx2
 import node_loop
@@ -50,6 +52,30 @@ def test_strangers_leave_most_threads_to_others(
 
     node_loop.run(visit())
     assert page.most == frame.STRANGERS_MAX
+
+
+def test_a_thread_parses_a_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A megabyte of percent signs would hold up the event loop for a second."""
+    threads: list[threading.Thread] = []
+
+    def parse(text: str, **options: Any) -> list[tuple[str, str]]:
+        threads.append(threading.current_thread())
+        return parse_qsl(text, **options)
+
+    page = WebPage("/echo", lambda visit: visit.go(f"/{visit.typed['to']}"), roles=EVERYBODY)
+    monkeypatch.setattr(frame, "PAGES", (page,))
+    monkeypatch.setattr(frame, "parse_qsl", parse)
+
+    async def visit() -> None:
+        async with running(load_config(founded(tmp_path) / "node.toml")) as service:
+            transport = httpx2.ASGITransport(frame.Console(service))
+            async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
+                site = {"Sec-Fetch-Site": "same-origin"}
+                answer = await client.post("/echo", data={"to": "深 圳"}, headers=site)
+        assert unquote(answer.headers["location"]) == "/深 圳"
+        assert threads and threading.current_thread() not in threads
+
+    node_loop.run(visit())
 
 
 def test_a_page_that_cannot_be_written_has_a_problem_for_people(

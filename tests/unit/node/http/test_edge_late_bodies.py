@@ -96,7 +96,7 @@ def test_a_session_that_ends_before_its_form_comes_has_to_sign_in(
     node_loop.run(scene())
 
 
-def test_bodies_that_end_at_the_same_moment_are_parsed_a_few_at_a_time(
+def test_bodies_that_end_at_the_same_moment_are_parsed_one_by_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(edge, "BEGINNING_S", -1.0)  # the loop has no time to spare
@@ -116,9 +116,7 @@ def test_bodies_that_end_at_the_same_moment_are_parsed_a_few_at_a_time(
             while answered < count:
                 await asyncio.sleep(0)
                 before, answered = answered, sum(each.done() for each in requests)
-                assert (answered - before - 1) * len(body) <= (
-                    edge.HOLDERS_AT_ONCE * edge.BYTES_PER_REQUEST
-                )
+                assert answered - before <= 1
             assert {each.result()[0] for each in requests} == {422}
 
     node_loop.run(scene())

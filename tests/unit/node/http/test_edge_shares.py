@@ -92,7 +92,24 @@ def test_a_flood_with_a_token_leaves_the_loop_and_other_holders_their_turns() ->
         while not all(each.done() for each in tasks):
             before = len(begun)
             await asyncio.sleep(0)
-            assert len(begun) - before <= HOLDERS_AT_ONCE
+            assert len(begun) - before <= 4  # each takes 0.3 of an iteration's time
         assert begun.index("other") == 5 and len(begun) == len(holders)
 
     asyncio.run(scene())
+
+
+def test_a_burst_of_requests_with_bodies_holds_few_places_while_it_waits() -> None:
+    share, answered = Share("requests"), []
+    turns = TokenTurns(lambda: len(answered) * BEGINNING_S * 0.3)
+
+    async def request() -> None:
+        await turns.wait("app")
+        with share.place("app", places_max=4 * HOLDERS_AT_ONCE):
+            await turns.wait("app", has_place=True)
+            answered.append(True)
+
+    async def scene() -> None:
+        await asyncio.gather(*(request() for _ in range(1_000)))
+
+    asyncio.run(scene())
+    assert len(answered) == 1_000

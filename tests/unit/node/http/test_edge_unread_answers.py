@@ -168,7 +168,7 @@ class Exchanged:
         self._spool = Spool(folder, bytes_max=2**30)
         self._begun = 0
         self._count = count
-        self._all_have_begun = asyncio.Event()
+        self.one_has_begun, self._all_have_begun = asyncio.Event(), asyncio.Event()
         with closing(self._received()) as one:
             size = one.result.size_bytes
         known = SimpleNamespace(
@@ -182,6 +182,7 @@ class Exchanged:
 
     async def _exchange(self, *_: object, **__: object) -> Received:
         self._begun += 1
+        self.one_has_begun.set()
         if self._begun == self._count:
             self._all_have_begun.set()
         await self._all_have_begun.wait()
@@ -210,6 +211,20 @@ def test_the_data_of_a_finished_exchange_waits_for_room_and_is_never_refused(
         assert [each.status for each in clients] == [200] * 16
 
     Exchanged(tmp_path, monkeypatch, count=16)
+    play(scene, tmp_path / "node")
+
+
+def test_a_token_that_is_revoked_during_its_exchange_gets_no_rows(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scene(bench: Bench) -> None:
+        revoked = bench.ask("/v1/exchanges", bench.secrets[0], ASKED)
+        await exchanged.one_has_begun.wait()
+        assert Tokens(tmp_path / "node" / "housing" / "tokens.json").revoke("a")
+        other = bench.ask("/v1/exchanges", bench.secrets[1], ASKED)
+        assert [await revoked.first_part(), await other.first_part()] == [401, 200]
+
+    exchanged = Exchanged(tmp_path, monkeypatch, count=2)
     play(scene, tmp_path / "node")
 
 

@@ -16,6 +16,7 @@ from uvicorn.server import ServerState
 
 from node.http.edge import Turns
 from node.http.server import (
+    ADDRESS_BYTES_MAX,
     ANSWER_S,
     BODY_BYTES_PER_S_MIN,
     BODY_S,
@@ -195,6 +196,16 @@ def test_a_client_that_does_not_read_is_cut_off() -> None:
         client.connection.connection_lost(None)
 
     play(scene, deaf)
+
+
+@pytest.mark.parametrize(("more", "status"), [(0, b"200"), (1, b"431")])
+def test_an_address_has_a_limit_of_its_own(more: int, status: bytes) -> None:
+    async def scene(client: Client) -> None:
+        address = "/?".ljust(ADDRESS_BYTES_MAX + more, "&")
+        await client.say(f"GET {address} HTTP/1.1\r\nHost: x\r\n\r\n")
+        assert client.answers.startswith(b"HTTP/1.1 " + status)
+
+    play(scene)
 
 
 def test_heads_and_pipelines_without_end_are_refused() -> None:
