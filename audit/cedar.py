@@ -3,7 +3,7 @@
 A provider's node decides with it, and an auditor repeats the decision. A policy sees the consumer
 (`Department`), the dataset with its classification (`Dataset`) and the terms (the context). It sees
 no state and no time, so the same document and request always give the same decision. Cedar has no
-loops: evaluation ends, and the document's size limits it.
+loops: evaluation ends, and the limits here keep it short.
 
     permit, and no forbid   the request is approved        at least one forbid   it is refused
     neither                 a steward decides
@@ -47,8 +47,11 @@ _PARSED_SCHEMA = cedarpy.Schema.from_str(SCHEMA)
 NESTING_MAX = 64
 """Limit of nested brackets. The engine parses by recursion, and some 600 levels crash it."""
 
-PATH_MAX = 32
-"""Limit of names in a path such as `a.b.c`. With `has`, the engine's work grows by its square."""
+PATH_MAX = 8
+"""Limit of names in a path such as `a.b.c`. With `has`, the engine copies its operand for each."""
+
+TOKENS_MAX = 8_000
+"""Limit of words, strings and signs. The engine holds the interpreter while it lists errors."""
 
 DAY_MS = 86_400_000
 
@@ -84,20 +87,41 @@ _SILENT = r'"(?:[^"\\]|\\.)*+"?|//[^\n\r]*'
 """A string or a comment, as the engine reads them. It reads nothing after an open string."""
 
 _PIECE = re.compile(_SILENT + "|;|.", re.DOTALL)
-_BRACKET = re.compile(_SILENT + r"|[(\[{}\])]", re.DOTALL)
+_TOKEN = re.compile(_SILENT + r"|[A-Za-z_]\w*|\d+|&&|\|\||\S", re.DOTALL)
+_BETWEEN_OPERANDS = ("&&", "||", ",", ";", "if", "then", "else")
 _LONG_PATH = re.compile(rf"(?:\.\s*\w+\s*){{{PATH_MAX}}}")
 
 
 def _excess(text: str) -> str:
-    """Tell what in a document exceeds the engine's limits. Returns "" if nothing does."""
-    depth = 0
-    for piece in _BRACKET.finditer(text):
-        depth = max(0, depth + (piece[0] in "([{") - (piece[0] in ")]}"))
-        if depth > NESTING_MAX:
-            line = 1 + text.count("\n", 0, piece.start())
-            return f"line {line}: more than {NESTING_MAX} brackets within each other"
+    """Tell what in a document exceeds the engine's limits. Returns "" if nothing does.
+
+    The engine copies the operand before `is` and `has`. If that may hold these operators again, its
+    work doubles with each level.
+    """
+    tokens = [each for each in _TOKEN.finditer(text) if not each[0].startswith("//")]
+    opened: list[tuple[bool, bool]] = []  # both flags as they were before each open bracket
+    in_operand = in_brackets = False  # True if `is` or `has` was there so far
+    for token in tokens:
+        fault = ""
+        if token[0] in ("(", "[", "{"):
+            opened.append((in_operand, in_brackets))
+            in_operand = in_brackets = False
+            if len(opened) > NESTING_MAX:
+                fault = f"more than {NESTING_MAX} brackets within each other"
+        elif token[0] in (")", "]", "}") and opened:
+            in_operand, in_brackets = (before or in_brackets for before in opened.pop())
+        elif token[0] in ("is", "has"):
+            if in_operand:
+                fault = f"the operand before `{token[0]}` must not use `is` or `has` itself"
+            in_brackets = True
+        elif token[0] in _BETWEEN_OPERANDS:
+            in_operand = False
+        if fault:
+            return f"line {1 + text.count(chr(10), 0, token.start())}: {fault}"
     if path := _LONG_PATH.search(re.sub(_SILENT, " ", text, flags=re.DOTALL)):
         return f"{PATH_MAX} names in a row or more: {''.join(path[0].split())[:40]}…"
+    if len(tokens) > TOKENS_MAX:
+        return f"a policy has at most {TOKENS_MAX} words and signs"
     return ""
 
 

@@ -1,6 +1,7 @@
 """The frame of all pages: addresses, languages, templates, errors, and the headers of answers."""
 
 import inspect
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -11,7 +12,6 @@ from urllib.parse import parse_qsl, urlencode
 from zoneinfo import ZoneInfo
 
 import structlog
-from anyio.to_thread import run_sync
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from markupsafe import Markup
 from starlette.datastructures import FormData
@@ -69,6 +69,9 @@ KINDS = {
 FORM_TYPE = "application/x-www-form-urlencoded"
 FORM_FIELDS_MAX = 2_000
 
+SESSIONS_MAX = 2
+"""Pages of sessions that use or wait for the apps' threads at a time."""
+
 STRANGERS_MAX = 2
 """Threads that make pages for people without a session at a time. All others are for the rest."""
 
@@ -93,6 +96,7 @@ class Console:
         self._questions = KnownQuestions()
         self._answers = FormAnswers()
         self._strangers = Threads(STRANGERS_MAX)
+        self._sessions = Threads(SESSIONS_MAX, shared=True)
         provider = None
         if config.console.issuer:
             provider = OpenIdProvider(config, self._people, sessions.signed)
@@ -232,13 +236,12 @@ class Console:
         return replace(shown, headers=(*headers, *shown.headers))
 
     async def in_thread(self, visit: Visit, work: Callable[..., Result], *arguments: Any) -> Result:
-        """Call a function in a thread. Those for strangers wait for each other.
+        """Call a function in a thread. Strangers wait for each other, and so do sessions.
 
-        Raises ClientDisconnect if a stranger has gone before.
+        Raises ClientDisconnect if the visitor has gone before.
         """
-        if visit.session is None:
-            return await self._strangers.run(visit.request.scope, work, *arguments)
-        return await run_sync(work, *arguments)
+        threads = self._strangers if visit.session is None else self._sessions
+        return await threads.run(visit.request.scope, work, *arguments)
 
     def _written(self, visit: Visit, shown: Shown) -> Response:
         """Write the answer of a page. Blocks."""
@@ -371,7 +374,9 @@ def _query(visit: Visit) -> list[tuple[str, str]]:
 
 
 def _parse_form(raw: bytes) -> FormData:
-    """Read a form (WHATWG URL §5.1). Blocks: a megabyte can take a second. Raises Problem."""
+    """Read a form as browsers encode it (WHATWG URL §5.2). Blocks. Raises Problem."""
+    if re.search(rb"%(?![0-9A-Fa-f]{2})", raw):  # a megabyte of these takes a second to read
+        raise Problem("invalid-request", "a form spells a percent sign as %25")
     try:
         fields = parse_qsl(
             raw.decode("latin-1"), keep_blank_values=True, max_num_fields=FORM_FIELDS_MAX

@@ -53,7 +53,7 @@ BEGINNING_S = 0.04
 """Seconds of one iteration of the loop in which requests with a token may go on."""
 
 HOLDERS_AT_ONCE = 32
-"""Waiting requests with a token that are called at a time."""
+"""The queue of requests with a token calls this many at once."""
 
 
 class Share:
@@ -118,8 +118,8 @@ class TurnQueue:
     ) -> asyncio.Future[bool]:
         """Let a request wait. Returns its turn, which becomes True once it may go on.
 
-        has_place: True if it holds a place. Then it passes its sender's other requests, which would
-        take further places.
+        has_place: True if it holds a place. Then it goes first among its sender's requests, so that
+        it frees its place before others take more.
         """
         turn: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         if connection is not None:
@@ -196,7 +196,7 @@ class TokenTurns:
     end hundreds of bodies at the same moment.
 
     _began_s: when the first request of this iteration went on. _called: requests that have left
-    the queue, and wait in their order for an iteration with time.
+    the queue. They look in each iteration whether it has time for them.
     Invariant: while a request waits or `_began_s` is set, `_is_due` is True: `_go_on` is scheduled.
     """
 
@@ -247,11 +247,12 @@ class TokenTurns:
 
 
 class Threads:
-    """Threads that work for people without a session, for each address in turn."""
+    """Threads that work for the pages: for each token, or each stranger's address, in turn."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, *, shared: bool = False) -> None:
+        """shared: True to use the threads of the apps' reads, `count` at a time."""
         self._free = count
-        self._limiter = CapacityLimiter(count)
+        self._limiter = None if shared else CapacityLimiter(count)
         self._queue = TurnQueue()
 
     async def run(self, scope: Scope, work: Callable[..., Result], *arguments: Any) -> Result:
@@ -259,8 +260,8 @@ class Threads:
 
         Raises ClientDisconnect if the request's connection ends before.
         """
-        connection = _connection(scope)
-        turn = self._queue.join("" if connection is None else connection.source, connection)
+        sender = scope.get("state", {}).get("holder") or _stranger(scope)
+        turn = self._queue.join(sender, _connection(scope))
         self._call()
         try:
             if not await turn:
@@ -582,6 +583,7 @@ class Edge:
             reason = self._service.node.out_of_service
             if reason is not None:
                 raise Problem("out-of-service", reason)
+            scope.setdefault("state", {})["session"] = visitor
             self._check_whole(scope["path"])
             if visitor is None:
                 if scope["method"] != "POST":
@@ -646,7 +648,8 @@ class Edge:
         if connection is None:
             await self._strangers.wait("")
             return
-        again, connection.has_asked = connection.has_asked, True
+        again = scope["state"].setdefault("again", connection.has_asked)  # for each of its turns
+        connection.has_asked = True
         await self._strangers.wait((connection.source, again), connection)
 
     def _check_whole(self, path: str) -> None:

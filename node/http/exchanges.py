@@ -106,9 +106,16 @@ async def exchange(
     except ExchangeRefused as error:
         raise _problem(error) from None
     page = await _first_page(service, received, token.name, room)
-    if not service.tokens.still_count(token, service.node.clock.now_ms()):
-        raise Problem("unknown-token", f"{token.name} has ended during the exchange")
+    _check_token(service, token, received)
     return page
+
+
+def _check_token(service: Service, token: Token, received: Received) -> None:
+    """Drop the rows and raise Problem if the token has ended since its request came."""
+    if not service.tokens.still_count(token, service.node.clock.now_ms()):
+        service.consumer.drop(received.exchange_id)
+        detail = f"{token.name} has ended during exchange {received.exchange_id.hex()}"
+        raise Problem("unknown-token", detail)
 
 
 @router.get("")
@@ -284,6 +291,7 @@ async def more_rows(
         page = await _page(received, start)
     except Discarded:
         raise Problem("not-found", f"rows of {exchange_id} are kept no longer") from None
+    _check_token(service, token, received)
     if page.next is None:  # the app may ask again if this page is lost
         received.result.spare()
     return page

@@ -118,7 +118,9 @@ PROBLEMS: dict[str, Kind] = {
         408, "The request did not come in time.", "Send it at once, and without long pauses."
     ),
     "head-too-large": Kind(
-        431, "The request's line and headers are larger than this node takes.", "Send fewer."
+        431,
+        "The request's line and headers are larger than this node takes.",
+        "Send fewer, or shorter ones.",
     ),
     "already-changed": Kind(
         409,

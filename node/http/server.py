@@ -78,7 +78,7 @@ BODY_BYTES_PER_S_MIN = 1_024
 HEAD_BYTES_MAX = 64 * 1024
 """Limit of a request's line and headers, and of its trailers (RFC 9112 §7.1.2)."""
 
-ADDRESS_BYTES_MAX = 8 * 1024
+ADDRESS_BYTES_MAX = 12 * 1024
 """Limit of a request's path and query (RFC 9110 §4.1). The event loop parses a query."""
 
 HEADERS_MAX = 100
@@ -201,9 +201,8 @@ class AppConnection(JoinedProtocol):
         if size > HEAD_BYTES_MAX:
             self._fail(_head_too_large())
         if len(self.url) > ADDRESS_BYTES_MAX:
-            self._fail(
-                Problem("head-too-large", f"an address has at most {ADDRESS_BYTES_MAX} bytes")
-            )
+            detail = f"an address has at most {ADDRESS_BYTES_MAX} bytes"
+            self._fail(Problem("head-too-large", detail))
         if len(self.pipeline) >= PIPELINED_MAX:
             detail = f"more than {PIPELINED_MAX} requests wait for the answer to the one before"
             self._fail(Problem("malformed-request", detail))

@@ -93,7 +93,7 @@ class ConnectionPlace:
     """One connection's place at a port. Its protocol calls `leave` at its end.
 
     transport: None until the connection is open. served: True once a client with a token was
-    served. has_asked: True once a request without one came. turn: for which such a request waits;
+    served. has_asked: True once a request without one came. turn: for which a request waits;
     False is its result if the connection ends first. is_over: True once the connection has ended.
     is_behind: True while bytes that have arrived wait for their turn.
     """

@@ -57,6 +57,7 @@ FILE = b'--x\r\nContent-Disposition: form-data; name="a"; filename="b"\r\n\r\nc\
         (f"{MULTIPART}; boundary=x", FILE),
         (f"{MULTIPART}; boundary=x; charset=undefined", FILE.replace(b'; filename="b"', b"")),
         (FORM, b"a=1&" * 5_000),
+        (FORM, b"a=100%"),
     ],
 )
 def test_a_form_that_cannot_be_read_is_refused(

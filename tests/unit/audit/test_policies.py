@@ -134,9 +134,16 @@ def test_a_policy_is_checked_against_the_schema_and_the_fault_has_its_place() ->
         ("(" * 5_000 + "true" + ")" * 5_000, "line 2: more than 64 brackets"),
         ("// \r" + "(" * 5_000 + "true" + ")" * 5_000, "line 2: more than 64 brackets"),
         (")" * 5_000 + "(" * 5_000, "line 2: more than 64 brackets"),
+        (
+            "(if " * 30 + "principal" + " is Department in principal then principal else 1)" * 30,
+            "line 2: the operand before `is` must not use",
+        ),
+        ("{a: context has a}.a has b", "line 2: the operand before `has` must not use"),
+        ("[" + "context.a," * 2_000 + "1].isEmpty()", "a policy has at most 8000 words and signs"),
         ("[" * 65 + "1" + "]" * 65 + " == 1", "line 2: more than 64 brackets"),
-        ("context has a" + ".a" * 20_000, "32 names in a row or more: .a.a"),
-        ('"\\"' * 15_000, "invalid token"),
+        ("context has a" + ".a" * 20_000, "8 names in a row or more: .a.a"),
+        ('"\\"' * 1_500, "invalid token"),
+        ('"\\"' * 15_000, "a policy has at most 8000 words and signs"),
     ],
 )
 def test_a_policy_that_would_end_the_engine_is_refused_and_decides_nothing(
@@ -147,6 +154,12 @@ def test_a_policy_that_would_end_the_engine_is_refused_and_decides_nothing(
     assert decide(text, consumer="housing", request=REQUEST, offered=OFFERED) == PolicyResult(
         "steward"
     )
+
+
+def test_is_and_has_may_stand_side_by_side() -> None:
+    both = "(context has days) && (principal is Department || resource has sharing)"
+    one = f"permit(principal is Department, action, resource is Dataset) when {{ {both} }};"
+    assert faults(one + one) == []
 
 
 def test_brackets_and_dots_in_strings_and_comments_count_for_nothing() -> None:

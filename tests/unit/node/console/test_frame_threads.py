@@ -55,7 +55,7 @@ def test_strangers_leave_most_threads_to_others(
 
 
 def test_a_thread_parses_a_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A megabyte of percent signs would hold up the event loop for a second."""
+    """A megabyte would hold up the event loop."""
     threads: list[threading.Thread] = []
 
     def parse(text: str, **options: Any) -> list[tuple[str, str]]:
