@@ -34,7 +34,7 @@ from ledger.blocks import BlockHeader, Entry, VoterSets, block_hash
 from ledger.codec import Decoder, Format, allowed, encode
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
-from ledger.records import Record, parse_record
+from ledger.records import Record, RecordHeader, parse_record
 from ledger.state_tree import StateTree
 from ledger.tree import CompactRange, leaf_hash
 from ledger.types import Hash, Height, LeafIndex, Natural, TreeSize
@@ -294,7 +294,9 @@ class BlockExecution:
         except Malformed as error:
             return Refusal("malformed-record", str(error))
         self._state.begin()
-        standing = out_of_force(self._state, header.department)
+        author = member(self._state, header.department)
+        is_active = author is not None and author.status == "active"
+        standing = None if is_active else out_of_force(self._state, header.department)
         refusal = self._envelope(record, standing, signature_valid=entry.signature_valid)
         if refusal is not None:
             return refusal
@@ -303,9 +305,11 @@ class BlockExecution:
             return Refusal("unknown-kind", header.kind)
         if standing is not None and not contract.while_suspended:
             return standing
-        hosts = self._hosts_key(header.key, header.department, by_host=contract.by_host)
-        if hosts is not None:
-            return hosts
+        assert author is not None, "its key is in force"
+        if author.host is not None and author.host.key == header.key:
+            hosts = self._hosts_key(header, author.host.department, by_host=contract.by_host)
+            if hosts is not None:
+                return hosts
         if contract.tries_max is not None:
             tries = self._tries.get((header.department, header.kind), 0)
             if tries >= contract.tries_max:
@@ -392,19 +396,13 @@ class BlockExecution:
             return Refusal("bad-signature", header.key.hex())
         return None
 
-    def _hosts_key(self, key: bytes, department: str, *, by_host: bool) -> Refusal | None:
-        """Refuse the key of a department's host, unless the host is active and may sign this kind.
-
-        Returns None for a key that the department keeps itself.
-        """
-        known = member(self._state, department)
-        assert known is not None, "its key is in force"
-        if known.host is None or known.host.key != key:
+    def _hosts_key(self, header: RecordHeader, host: str, *, by_host: bool) -> Refusal | None:
+        """Refuse a record with its host's key, unless the host is active and may sign this kind."""
+        if out_of_force(self._state, host) is not None:
+            return Refusal("hosts-key", f"{host} is no active department")
+        if by_host:
             return None
-        standing = out_of_force(self._state, known.host.department)
-        if standing is not None:
-            return Refusal("hosts-key", f"{known.host.department} is no active department")
-        return None if by_host else Refusal("hosts-key", f"{key.hex()} for {department}")
+        return Refusal("hosts-key", f"{header.key.hex()} for {header.department}")
 
     def _attached(
         self, record: Record, wanted: str | None, body: Any, fits: bool | None

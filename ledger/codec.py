@@ -126,6 +126,8 @@ def encode(value: Any) -> bytes:
 
     In an array that is no Format itself, only the first item may be one if all are.
     """
+    if type(value) in _WHOLE:
+        return _ENCODER.encode(value)
     first = value
     while type(first) is tuple and first:
         first = first[0]
@@ -214,7 +216,7 @@ def rules_of(value: Any) -> int:
 
 def allowed(value: Value, rules: int) -> Value:
     """Return a value that a record has, if it may under these rules. Raises Malformed."""
-    if rules_of(value) > rules:
+    if type(value) not in _WHOLE and rules_of(value) > rules:
         raise Malformed(type(value).__name__, f"it needs rules {rules_of(value)}")
     return value
 

@@ -212,9 +212,9 @@ class TokenTurns:
     ) -> None:
         """Wait until a holder's request may go on. Raises ClientDisconnect.
 
-        has_place: as for `TurnQueue.join`.
+        has_place: True if it has had a turn, and holds a place. Then it waits only for time.
         """
-        if not self._queue and not self._called and self._has_time():
+        if (has_place or not (self._queue or self._called)) and self._has_time():
             return
         if not await self._queue.join(holder, connection, has_place=has_place):
             raise ClientDisconnect
