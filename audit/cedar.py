@@ -100,7 +100,9 @@ def _excess(text: str) -> str:
     """
     tokens = [each for each in _TOKEN.finditer(text) if not each[0].startswith("//")]
     opened: list[tuple[bool, bool]] = []  # both flags as they were before each open bracket
-    in_operand = in_brackets = False  # True if `is` or `has` was there so far
+    in_brackets = False  # `is` or `has` stood within the innermost open brackets
+    in_operand = False  # one of them stood within brackets of the current operand
+    previous = ""
     for token in tokens:
         fault = ""
         if token[0] in ("(", "[", "{"):
@@ -109,17 +111,20 @@ def _excess(text: str) -> str:
             if len(opened) > NESTING_MAX:
                 fault = f"more than {NESTING_MAX} brackets within each other"
         elif token[0] in (")", "]", "}") and opened:
-            in_operand, in_brackets = (before or in_brackets for before in opened.pop())
+            operand_before, brackets_before = opened.pop()
+            in_operand = operand_before or in_brackets
+            in_brackets = brackets_before or in_brackets
         elif token[0] in ("is", "has"):
             if in_operand:
                 fault = f"the operand before `{token[0]}` must not use `is` or `has` itself"
             in_brackets = True
-        elif token[0] in _BETWEEN_OPERANDS:
+        elif token[0] in _BETWEEN_OPERANDS and previous not in (".", ":"):
             in_operand = False
+        previous = token[0]
         if fault:
             return f"line {1 + text.count(chr(10), 0, token.start())}: {fault}"
     if path := _LONG_PATH.search(re.sub(_SILENT, " ", text, flags=re.DOTALL)):
-        return f"{PATH_MAX} names in a row or more: {''.join(path[0].split())[:40]}…"
+        return f"more than {PATH_MAX} names in a row: {''.join(path[0].split())[:40]}…"
     if len(tokens) > TOKENS_MAX:
         return f"a policy has at most {TOKENS_MAX} words and signs"
     return ""

@@ -397,7 +397,7 @@ class BlockExecution:
         return None
 
     def _hosts_key(self, header: RecordHeader, host: str, *, by_host: bool) -> Refusal | None:
-        """Refuse a record with its host's key, unless the host is active and may sign this kind."""
+        """Refuse a record that a department's host signed, unless it is active and may do so."""
         if out_of_force(self._state, host) is not None:
             return Refusal("hosts-key", f"{host} is no active department")
         if by_host:

@@ -70,7 +70,7 @@ FORM_TYPE = "application/x-www-form-urlencoded"
 FORM_FIELDS_MAX = 2_000
 
 SESSIONS_MAX = 2
-"""Pages of sessions that use or wait for the apps' threads at a time."""
+"""Calls of `in_thread` for sessions that use or wait for the apps' threads at a time."""
 
 STRANGERS_MAX = 2
 """Threads that make pages for people without a session at a time. All others are for the rest."""
@@ -238,7 +238,7 @@ class Console:
     async def in_thread(self, visit: Visit, work: Callable[..., Result], *arguments: Any) -> Result:
         """Call a function in a thread. Strangers wait for each other, and so do sessions.
 
-        Raises ClientDisconnect if the visitor has gone before.
+        Raises ClientDisconnect if a stranger has gone before.
         """
         threads = self._strangers if visit.session is None else self._sessions
         return await threads.run(visit.request.scope, work, *arguments)

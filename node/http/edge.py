@@ -212,7 +212,8 @@ class TokenTurns:
     ) -> None:
         """Wait until a holder's request may go on. Raises ClientDisconnect.
 
-        has_place: True if it has had a turn, and holds a place. Then it waits only for time.
+        has_place: True if it has had a turn, and holds a place. Then it passes the queue if this
+        iteration has time.
         """
         if (has_place or not (self._queue or self._called)) and self._has_time():
             return
@@ -258,10 +259,12 @@ class Threads:
     async def run(self, scope: Scope, work: Callable[..., Result], *arguments: Any) -> Result:
         """Call a function in a thread once one is free.
 
-        Raises ClientDisconnect if the request's connection ends before.
+        Raises ClientDisconnect if a stranger's connection ends before. A session's work is done in
+        any case, because the person may have sent a form and left.
         """
-        sender = scope.get("state", {}).get("holder") or _stranger(scope)
-        turn = self._queue.join(sender, _connection(scope))
+        state = scope.get("state", {})
+        sender = state.get("holder") or _stranger(scope)
+        turn = self._queue.join(sender, None if "holder" in state else _connection(scope))
         self._call()
         try:
             if not await turn:

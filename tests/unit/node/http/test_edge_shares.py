@@ -4,6 +4,7 @@ import asyncio
 from contextlib import ExitStack
 
 import pytest
+from starlette.requests import ClientDisconnect
 
 from node.http.edge import BEGINNING_S, HOLDERS_AT_ONCE, Share, Threads, TokenTurns, Turns
 from node.http.problems import Problem
@@ -113,3 +114,17 @@ def test_a_burst_of_requests_with_bodies_holds_few_places_while_it_waits() -> No
 
     asyncio.run(scene())
     assert len(answered) == 1_000
+
+
+def test_threads_work_for_a_session_whose_connection_has_ended_but_not_for_a_stranger() -> None:
+    async def scene() -> None:
+        threads, done = Threads(1), []
+        gone = Places().take(None, "here", places_max=1)  # type: ignore[arg-type]
+        assert gone is not None
+        gone.leave()
+        await threads.run({"state": {"place": gone, "holder": "ann"}}, done.append, "ann")
+        with pytest.raises(ClientDisconnect):
+            await threads.run({"state": {"place": gone}}, done.append, "stranger")
+        assert done == ["ann"]
+
+    asyncio.run(scene())
