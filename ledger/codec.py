@@ -239,7 +239,10 @@ class Decoder(Generic[Value]):
         self._what = what
         self._bytes_max = bytes_max
         info = inspect.type_info(form)
-        self._encode = encode if _grows(info) else _ENCODER.encode
+        grows = _grows(info)
+        self._encode = encode if grows else _ENCODER.encode
+        if isinstance(info, inspect.StructType) and not grows:
+            _WHOLE.add(info.cls)  # so `encode` need not inspect it again
         self._find = _finder(info)
         self._numbers = _numbers(info)
         self._known: Recent[bytes, Value] | None = Recent(remembered) if remembered else None
