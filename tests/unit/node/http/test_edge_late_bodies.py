@@ -53,16 +53,23 @@ async def post(
     return sent[0]["status"], dict(sent[0]["headers"]), b"".join(m["body"] for m in sent[1:])
 
 
-@pytest.mark.parametrize(("revoked", "status"), [("ann", 401), ("nobody", 201)])
-def test_a_token_that_is_revoked_before_its_body_comes_writes_nothing(
-    tmp_path: Path, revoked: str, status: int
-) -> None:
-    folder = founded(tmp_path)
+def with_steward(place: Path, revoked: str) -> tuple[Path, str, Callable[[], Awaitable[None]]]:
+    """Found a node with the token "ann". Returns its folder, that secret, and a revocation."""
+    folder = founded(place)
     tokens = Tokens(folder / "tokens.json")
     secret = tokens.add(name="ann", role="steward", expires_at_ms=2**62)
 
     async def revoke() -> None:
         tokens.revoke(revoked)
+
+    return folder, secret, revoke
+
+
+@pytest.mark.parametrize(("revoked", "status"), [("ann", 401), ("nobody", 201)])
+def test_a_token_that_is_revoked_before_its_body_comes_writes_nothing(
+    tmp_path: Path, revoked: str, status: int
+) -> None:
+    folder, secret, revoke = with_steward(tmp_path, revoked)
 
     async def scene() -> None:
         async with running(load_config(folder / "node.toml")) as service:
@@ -77,12 +84,7 @@ def test_a_token_that_is_revoked_before_its_body_comes_writes_nothing(
 def test_a_session_that_ends_before_its_form_comes_has_to_sign_in(
     tmp_path: Path, revoked: str, signs_in: bool
 ) -> None:
-    folder = founded(tmp_path)
-    tokens = Tokens(folder / "tokens.json")
-    secret = tokens.add(name="ann", role="steward", expires_at_ms=2**62)
-
-    async def revoke() -> None:
-        tokens.revoke(revoked)
+    folder, secret, revoke = with_steward(tmp_path, revoked)
 
     async def scene() -> None:
         async with running(load_config(folder / "node.toml")) as service:
