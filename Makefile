@@ -12,13 +12,14 @@ PYTEST := $(BIN)/pytest
 # Two more than processors: tests that wait for nodes leave their processors to others.
 WORKERS ?= $(shell expr $$(getconf _NPROCESSORS_ONLN) + 2)
 PARALLEL = -n $(WORKERS)
+SIM_TESTS := tests/sim tests/exhaustive
 
 # What another environment or a shell's profile set must not reach this one.
 unexport PYTHONHOME PYTHONPATH
 # Without kept bytecode, each of the many processes of a test run would compile everything anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup demo city test test-all faults fuzz mutants style check bench leader-loss docs pictures words fmt clean lock
+.PHONY: help setup demo city test test-slow test-sim test-interop test-all faults fuzz mutants style check bench leader-loss docs pictures words fmt clean lock
 
 help: ## Say what the targets do
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "%-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -49,25 +50,35 @@ check: style ## Format, lint, types, import arrows, Dockerfile
 	$(BIN)/lint-imports
 
 # A file's tests share a cluster, so they run in one process.
-test: style ## Unit and integration tests that take a few minutes in all (COVERAGE=1 of the cores)
-	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "not slow and not faults" $(if $(COVERAGE),--cov --cov-report=term)
+test: style ## Unit and integration tests, about four minutes (COVERAGE=1 measures the cores)
+	$(PYTEST) $(PARALLEL) --dist loadfile --no-loadscope-reorder -m "not (slow or extended or faults or interop)" $(if $(COVERAGE),--cov --cov-report=term)
+
+test-slow: $(STAMP) ## Slow integration, application and browser tests
+	$(PYTEST) $(PARALLEL) --dist loadfile -m "slow and not extended" $(addprefix --ignore=,$(SIM_TESTS))
+
+test-sim: $(STAMP) ## Seeded bugs and simulated clusters (SEED=1000 is the first of RUNS=30 seeds per mode)
+	$(PYTEST) -n auto --dist worksteal -m "slow and not extended" $(SIM_TESTS)
+	PYTHONPATH=tests $(BIN)/python -m sim $(or $(SEED),1000) $(or $(RUNS),30)
+
+faults: $(STAMP) ## Fault injection: kills, power loss, partitions, containers (needs root)
+	$(PYTEST) -m "faults and not extended" tests/faults
 
 $(API_TOOLS)/.ready: $(STAMP) $(addprefix tests/generated/,requirements.txt package.json npm-shrinkwrap.json)
-	@$(BIN)/python -m venv $(API_TOOLS); export PATH="$$PWD/$(API_TOOLS)/bin:$$PATH"; \
-	if python -m pip install -qq --require-hashes --only-binary :all: -r tests/generated/requirements.txt \
-		&& cp tests/generated/*.json $(API_TOOLS) \
-		&& npm ci --prefix $(API_TOOLS) --silent --ignore-scripts --no-audit --no-fund; \
-	then touch $@; else echo "tests go on without the generators of clients and the fuzzer of the interface"; fi
+	$(BIN)/python -m venv $(API_TOOLS)
+	$(API_TOOLS)/bin/python -m pip install -qq --require-hashes --only-binary :all: -r tests/generated/requirements.txt
+	cp tests/generated/*.json $(API_TOOLS)
+	PATH="$$PWD/$(API_TOOLS)/bin:$$PATH" npm ci --prefix $(API_TOOLS) --silent --ignore-scripts --no-audit --no-fund
+	@touch $@
 
-test-all: $(STAMP) $(API_TOOLS)/.ready ## What make test leaves out, with other seeds each time, for MINUTES=20 (SEED=… repeats a run)
-	@seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM))); end=$$((SECONDS + 60 * $(or $(MINUTES),20))); \
+test-interop: $(API_TOOLS)/.ready ## Install third-party client generators and an API fuzzer, and test against them
+	$(PYTEST) -m interop
+
+test-all: $(API_TOOLS)/.ready ## Every test, with a random seed and more examples; takes hours (SEED=… repeats a run)
+	@seed=$(or $(SEED),$$((RANDOM * 32768 + RANDOM))); \
 	echo "seed $$seed: make test-all SEED=$$seed repeats this run"; \
-	$(PYTEST) -n $(shell expr $(WORKERS) - 1) --dist worksteal -m "(slow or hypothesis) and not faults" --hypothesis-profile=thorough \
-		--hypothesis-seed=$$seed --minutes $$((2 * (end - SECONDS) / 180)); \
-	PYTHONPATH=tests PROCESSES=$(WORKERS) $(BIN)/python -m sim $$seed $$((end - SECONDS))
-
-faults: $(STAMP) ## Kills, power loss, namespaces, containers, as root (MINUTES=… begins none later)
-	$(PYTEST) -m faults tests/faults $(if $(MINUTES),--minutes $(MINUTES))
+	$(PYTEST) $(PARALLEL) --dist loadfile -m "not faults" --hypothesis-profile=thorough --hypothesis-seed=$$seed; \
+	PYTHONPATH=tests $(BIN)/python -m sim $$seed $(or $(RUNS),500); \
+	$(PYTEST) -m faults tests/faults
 
 fuzz: $(STAMP) ## What peers may send, fuzzed with coverage (SECONDS=60, CORPUS=folder keeps what was found)
 	PYTHONPATH=tests $(BIN)/python -m fuzz.peers -max_total_time=$(or $(SECONDS),60) -artifact_prefix=$(or $(CORPUS),/tmp)/ $(CORPUS)

@@ -14,8 +14,6 @@ from cli.demo import cluster
 
 PROJECT = Path(__file__).resolve().parent.parent
 
-pytest_plugins = ["budget"]
-
 settings.register_profile(
     "quick",
     deadline=None,
@@ -88,6 +86,12 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
     finally:
         sys.settrace(here)
         threading.settrace(elsewhere)  # type: ignore[arg-type]
+
+
+@pytest.fixture(scope="session")
+def seed(pytestconfig: pytest.Config) -> int:
+    """Provide the value of `--hypothesis-seed` (default 0), so one number repeats a whole run."""
+    return int(pytestconfig.getoption("hypothesis_seed") or 0)
 
 
 @pytest.fixture(scope="session")

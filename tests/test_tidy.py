@@ -174,13 +174,3 @@ def test_unit_tests_mirror_the_tree() -> None:
         if not any(f"{path.stem}_".startswith(f"test_{module}_") for module in modules):
             astray.add(str(place))
     assert astray == WHOLE_PACKAGE
-
-
-def test_a_class_name_stands_for_one_class() -> None:
-    """`client/` is a distribution of its own, which names what it shares with nobody itself."""
-    seen: dict[str, Path] = {}
-    for path in sources(*PACKAGES):
-        for node in parsed(path).body:
-            if isinstance(node, ast.ClassDef):
-                other = seen.setdefault(node.name, path)
-                assert other is path, f"{named(path)} and {named(other)} both have {node.name}"

@@ -104,7 +104,7 @@ def test_both_agree_on_golden_proofs_and_on_changes_of_them(verify_js: Path) -> 
     compare_golden(verify_js, 10)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_both_agree_on_a_change_at_each_place(verify_js: Path) -> None:
     compare_golden(verify_js, 1)
 
@@ -137,7 +137,7 @@ def test_both_agree_after_the_voters_have_changed(verify_js: Path) -> None:
     compare_simulated(verify_js, 1, 10)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_both_agree_after_the_voters_of_many_ledgers_have_changed(verify_js: Path) -> None:
     compare_simulated(verify_js, 2, 4)
 

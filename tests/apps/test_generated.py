@@ -1,6 +1,6 @@
 """Programs of others that read the interface's description: generators of clients, a fuzzer.
 
-They have an environment of their own, which `make test-all` makes (`tests/generated/`).
+They have an environment of their own, which `make test-interop` makes (`tests/generated/`).
 """
 
 import json
@@ -19,7 +19,7 @@ from machine import needs_file
 from apps.developing import PURPOSE, Developing, developing
 from node.http.tokens import ROLES
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]
 
 TOOLS = Path(sys.prefix) / "api-tools" / "bin"
 PACKAGES = TOOLS.parent / "node_modules"

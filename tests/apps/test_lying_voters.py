@@ -138,7 +138,7 @@ def test_both_agree_on_values_that_no_honest_voter_certifies(name: str) -> None:
     compare(name, 20)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("name", CASES)
 def test_both_agree_on_each_change_of_such_a_value(name: str) -> None:
     compare(name, 1)

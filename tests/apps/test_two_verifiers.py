@@ -77,7 +77,7 @@ def test_both_agree_on_each_golden_proof_and_on_changes_of_it(
     assert comparison.counts["refused"] > 200
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.parametrize("kind", KINDS)
 def test_both_agree_on_a_change_at_each_place(kind: str, golden_genesis: GenesisFile) -> None:
     comparison = Comparison(golden_genesis)
@@ -160,6 +160,6 @@ def test_both_agree_on_proofs_of_a_simulated_ledger_whose_voters_changed() -> No
     compare_simulated(1, step=50)
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_both_agree_on_proofs_of_many_simulated_ledgers() -> None:
     compare_simulated(3, step=20)

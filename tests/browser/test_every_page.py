@@ -49,7 +49,11 @@ def wrong(city: LivingCity, place: Place, language: str) -> list[str]:
     return found
 
 
-@pytest.mark.parametrize("language", LANGUAGES)
+@pytest.mark.parametrize(
+    "language",
+    # A translated page goes through every check that its English version does.
+    [pytest.param(each, marks=pytest.mark.extended if each == "en" else ()) for each in LANGUAGES],
+)
 @pytest.mark.parametrize("place", PLACES + STATES, ids=lambda place: place.name)
 def test_every_page_is_light_translated_and_accessible(
     city: LivingCity, findings: dict[tuple[str, str], list[str]], place: Place, language: str

@@ -51,7 +51,7 @@ def test_everything_within_small_bounds_keeps_every_invariant(name: str) -> None
     explore(name, SMALL[name])
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 @pytest.mark.timeout(1_200)
 @pytest.mark.parametrize("name", LARGE)
 def test_everything_within_large_bounds_keeps_every_invariant(name: str) -> None:

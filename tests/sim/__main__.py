@@ -1,4 +1,4 @@
-"""`python -m sim SEED SECONDS`: simulates clusters for that time, on PROCESSES processors.
+"""`python -m sim SEED RUNS`: simulates RUNS clusters per mode, in PROCESSES processes.
 
 Seeds count up from SEED, and each runs in every mode. Prints how often each kind of fault struck,
 and how to repeat a failing seed. Fails if a seed failed, or a kind never struck in SEEDS_ENOUGH
@@ -6,10 +6,9 @@ seeds.
 """
 
 import sys
-import time
 
 from sim.modes import MODES
-from sim.seeds import PROCESSES, Tally, missing_kinds, run_parallel
+from sim.seeds import Tally, missing_kinds, run_parallel
 from sim.struck import WHAT
 
 PART = 5
@@ -19,15 +18,9 @@ SEEDS_ENOUGH = 3_000
 """Number of seeds after which a kind of fault is missing only once in many thousand runs."""
 
 
-def main(first: int, seconds: float) -> int:
+def main(first: int, runs: int) -> int:
     """Run the command. Returns 1 if something is wrong."""
-    tallies = {mode: Tally() for mode in MODES}
-    end_s = time.monotonic() + seconds
-    portion_s = 0.0
-    while (began_s := time.monotonic()) + portion_s < end_s:
-        for mode, tally in tallies.items():
-            tally.merge(run_parallel(first + tally.seeds, PART * PROCESSES, mode=mode, part=PART))
-        portion_s = time.monotonic() - began_s
+    tallies = {mode: run_parallel(first, runs, mode=mode, part=PART) for mode in MODES}
     wrong = max(report(mode, tally) for mode, tally in tallies.items())
     for mode, tally in tallies.items():
         for seed, spoken in tally.failures:
@@ -46,4 +39,4 @@ def report(mode: str, tally: Tally) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main(int(sys.argv[1]), float(sys.argv[2])))
+    sys.exit(main(int(sys.argv[1]), int(sys.argv[2])))

@@ -24,7 +24,7 @@ def steps_a_block(world: World) -> float:
     return (world.steps - before) / len(world.nodes) / 6
 
 
-@pytest.mark.parametrize("members", [50, pytest.param(200, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("members", [50, pytest.param(200, marks=pytest.mark.extended)])
 def test_a_block_costs_a_node_as_many_messages_with_hundreds_of_members(members: int) -> None:
     assert steps_a_block(led(members)) <= 1.2 * steps_a_block(led(VOTERS))
 

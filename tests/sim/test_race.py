@@ -29,7 +29,7 @@ def test_nothing_leaves_that_a_revocation_forbids() -> None:
     race(range(10))
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_nothing_leaves_that_a_revocation_forbids_in_any_races(seed: int) -> None:
     race(range(seed, seed + 100))
 

@@ -88,7 +88,7 @@ class City:
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(3), *(pytest.param(n, marks=pytest.mark.slow) for n in range(3, 60))]
+    "seed", [*range(3), *(pytest.param(n, marks=pytest.mark.extended) for n in range(3, 60))]
 )
 def test_nodes_that_do_not_know_the_new_rules_stop_and_go_on_once_updated(seed: int) -> None:
     city = City(seed, behind=1 + seed % 3)

@@ -206,7 +206,7 @@ def test_statements_say_what_the_ledger_holds(ledger: Ledger, proofs: dict[str, 
 
 
 @pytest.mark.parametrize(
-    "kind", [KINDS[0], *(pytest.param(kind, marks=pytest.mark.slow) for kind in KINDS[1:])]
+    "kind", [KINDS[0], *(pytest.param(kind, marks=pytest.mark.extended) for kind in KINDS[1:])]
 )
 def test_no_byte_can_be_another(kind: str, ledger: Ledger, proofs: dict[str, bytes]) -> None:
     data = proofs[kind]

@@ -149,7 +149,7 @@ def registry(tmp_path: Path) -> Iterator[Registry]:
     made.recorder.close()
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_another_department_finds_one_use_of_ten_thousand_that_is_left_out(
     registry: Registry,
 ) -> None:

@@ -319,6 +319,6 @@ def test_contracts_and_a_dumb_council_agree_about_every_kind_of_decision() -> No
     assert joint
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_contracts_and_a_dumb_council_agree_in_any_councils(seed: int) -> None:
     governed(range(seed, seed + 100))

@@ -74,7 +74,7 @@ def test_a_month_of_a_city_is_judged_as_the_oracle_judges_it() -> None:
     assert city.judged > 1_500 and exchanges > 200 and 0.1 < refused < 0.7
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_two_busy_months_of_any_city_are_judged_as_the_oracle_judges_them(seed: int) -> None:
     city = lived(seed, hours=2 * MONTH_HOURS, acts=26, calm=True)
     rights = list(city.oracle.rights.values())

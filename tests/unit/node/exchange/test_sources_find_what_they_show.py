@@ -182,7 +182,7 @@ def cut(
 
 
 DEPTHS = pytest.mark.parametrize(
-    "in_depth", [False, pytest.param(True, marks=pytest.mark.slow)], ids=["quick", "in depth"]
+    "in_depth", [False, pytest.param(True, marks=pytest.mark.extended)], ids=["quick", "in depth"]
 )
 
 

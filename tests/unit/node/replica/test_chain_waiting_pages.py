@@ -30,7 +30,7 @@ def landed(buffer: WriteBuffer, store: Stored) -> None:
 
 @pytest.mark.parametrize("late_max", [1, 30, 300, 100_000])
 @pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 4))]
+    "seed", [0, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(1, 4))]
 )
 def test_after_any_block_a_start_finds_the_same_tree(late_max: int, seed: int) -> None:
     fair = random.Random(seed)
