@@ -9,8 +9,11 @@ import tomllib
 from collections.abc import Mapping
 from dataclasses import MISSING, dataclass, field, fields, replace
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
 from zoneinfo import ZoneInfo
+
+import msgspec
+from msgspec import Meta
 
 from consensus import Settings
 from consensus.messages import PROTOCOL_VERSION
@@ -23,6 +26,8 @@ from node.http.tokens import READERS
 from node.replica.settings import IntakeLimits, QueueLimits, ReplicaSettings
 from node.shell.files import unavailable
 
+T = TypeVar("T")
+
 _PORT = re.compile(r"[0-9]{1,5}")
 
 LOG_KEY_TYPES = (ED25519_TYPE,)
@@ -30,8 +35,8 @@ WITNESS_KEY_TYPES = (COSIGNATURE_TYPE, ML_DSA_44_TYPE)
 """Kinds of keys that identify logs and witnesses."""
 
 
-def _setting(default: Any, meaning: str, *, least: int | None = None) -> Any:
-    return field(default=default, metadata={"meaning": meaning, "least": least})
+def _setting(default: Any, meaning: str) -> Any:
+    return field(default=default, metadata={"meaning": meaning})
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,19 +63,21 @@ class RpcSection:
     address: str = _setting(
         "", "host:port under which peers reach this node, if it has moved; empty: as enrolled"
     )
-    tick_ms: int = _setting(50, "length of a consensus tick, milliseconds", least=5)
-    election_ticks: int = _setting(10, "ticks without a leader before a campaign", least=4)
-    protocol_version: int = _setting(
-        PROTOCOL_VERSION,
-        "newest version spoken with peers",
-        least=1,
+    tick_ms: Annotated[int, Meta(ge=5)] = _setting(50, "length of a consensus tick, milliseconds")
+    election_ticks: Annotated[int, Meta(ge=4)] = _setting(
+        10, "ticks without a leader before a campaign"
     )
-    queue_messages_max: int = _setting(4_096, "messages that wait for one peer", least=16)
-    queue_bytes_max: int = _setting(67_108_864, "bytes that wait for one peer", least=33_554_432)
-    clock_tolerance_ms: int = _setting(
-        2_000,
-        "how far a peer's clock may be off before that is an alarm, milliseconds",
-        least=1_000,
+    protocol_version: Annotated[int, Meta(ge=1)] = _setting(
+        PROTOCOL_VERSION, "newest version spoken with peers"
+    )
+    queue_messages_max: Annotated[int, Meta(ge=16)] = _setting(
+        4_096, "messages that wait for one peer"
+    )
+    queue_bytes_max: Annotated[int, Meta(ge=33_554_432)] = _setting(
+        67_108_864, "bytes that wait for one peer"
+    )
+    clock_tolerance_ms: Annotated[int, Meta(ge=1_000)] = _setting(
+        2_000, "how far a peer's clock may be off before that is an alarm, milliseconds"
     )
 
 
@@ -81,34 +88,46 @@ class HttpSection:
     listen: str = _setting("127.0.0.1:8400", "address and port for apps")
     tls_certificate: str = _setting("", "PEM file; empty for plain HTTP behind a proxy")
     tls_key: str = _setting("", "PEM file of the certificate's key")
-    body_bytes_max: int = _setting(4_194_304, "largest request body, bytes", least=4_096)
-    wait_timeout_ms: int = _setting(10_000, "longest wait for certification", least=100)
-    page_max: int = _setting(500, "most items in one page of a list", least=1)
-    connections_max: int = _setting(
-        4_096, "connections at once; never more than half of the file descriptors", least=8
+    body_bytes_max: Annotated[int, Meta(ge=4_096)] = _setting(
+        4_194_304, "largest request body, bytes"
     )
-    requests_max: int = _setting(1_000, "requests that write or exchange at once", least=2)
-    reads_max: int = _setting(64, "other requests at once", least=2)
-    streams_max: int = _setting(100, "event streams open at once", least=1)
+    wait_timeout_ms: Annotated[int, Meta(ge=100)] = _setting(
+        10_000, "longest wait for certification"
+    )
+    page_max: Annotated[int, Meta(ge=1)] = _setting(500, "most items in one page of a list")
+    connections_max: Annotated[int, Meta(ge=8)] = _setting(
+        4_096, "connections at once; never more than half of the file descriptors"
+    )
+    requests_max: Annotated[int, Meta(ge=2)] = _setting(
+        1_000, "requests that write or exchange at once"
+    )
+    reads_max: Annotated[int, Meta(ge=2)] = _setting(64, "other requests at once")
+    streams_max: Annotated[int, Meta(ge=1)] = _setting(100, "event streams open at once")
 
 
 @dataclass(frozen=True, slots=True)
 class LimitsSection:
     """Limits of work under way. Beyond them requests are refused with Retry-After."""
 
-    block_records_max: int = _setting(500, "records in one proposed block", least=1)
-    log_entries_kept: int = _setting(1_000, "certified entries kept in the Raft log", least=10)
-    waiting_records_max: int = _setting(20_000, "own records not yet in a block", least=10)
-    waiting_bytes_max: int = _setting(67_108_864, "their bytes", least=8_388_608)
-    queue_records_max: int = _setting(40_000, "records a leader queues", least=10)
-    queue_bytes_max: int = _setting(134_217_728, "their bytes", least=8_388_608)
-    exchanges_in_flight_max: int = _setting(
-        2_000, "exchanges served or asked at once; one department or app gets half", least=1
+    block_records_max: Annotated[int, Meta(ge=1)] = _setting(500, "records in one proposed block")
+    log_entries_kept: Annotated[int, Meta(ge=10)] = _setting(
+        1_000, "certified entries kept in the Raft log"
     )
-    result_rows_max: int = _setting(10_000, "rows in one exchange", least=1)
-    result_bytes_max: int = _setting(16_777_216, "bytes in one exchange", least=1_024)
-    spool_bytes_max: int = _setting(4_294_967_296, "results under way, each side", least=1_048_576)
-    source_timeout_ms: int = _setting(5_000, "longest wait for a source", least=100)
+    waiting_records_max: Annotated[int, Meta(ge=10)] = _setting(
+        20_000, "own records not yet in a block"
+    )
+    waiting_bytes_max: Annotated[int, Meta(ge=8_388_608)] = _setting(67_108_864, "their bytes")
+    queue_records_max: Annotated[int, Meta(ge=10)] = _setting(40_000, "records a leader queues")
+    queue_bytes_max: Annotated[int, Meta(ge=8_388_608)] = _setting(134_217_728, "their bytes")
+    exchanges_in_flight_max: Annotated[int, Meta(ge=1)] = _setting(
+        2_000, "exchanges served or asked at once; one department or app gets half"
+    )
+    result_rows_max: Annotated[int, Meta(ge=1)] = _setting(10_000, "rows in one exchange")
+    result_bytes_max: Annotated[int, Meta(ge=1_024)] = _setting(16_777_216, "bytes in one exchange")
+    spool_bytes_max: Annotated[int, Meta(ge=1_048_576)] = _setting(
+        4_294_967_296, "results under way, each side"
+    )
+    source_timeout_ms: Annotated[int, Meta(ge=100)] = _setting(5_000, "longest wait for a source")
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,8 +138,10 @@ class WitnessSection:
         "", "key name of this node as a witness, a URL without scheme; empty: none"
     )
     post_quantum: bool = _setting(False, "cosign with ML-DSA-44 beside Ed25519")
-    interval_ms: int = _setting(60_000, "time between two rounds of asking witnesses", least=1_000)
-    timeout_ms: int = _setting(10_000, "longest wait for one witness", least=100)
+    interval_ms: Annotated[int, Meta(ge=1_000)] = _setting(
+        60_000, "time between two rounds of asking witnesses"
+    )
+    timeout_ms: Annotated[int, Meta(ge=100)] = _setting(10_000, "longest wait for one witness")
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +170,9 @@ class MailSection:
     """Settings of the mails that say what waits for people of the department."""
 
     server: str = _setting("", "the mail server, as mail.example:587; empty: no mails")
-    security: str = _setting("starttls", "`starttls`, `tls` from the first byte on, or `none`")
+    security: Literal["starttls", "tls", "none"] = _setting(
+        "starttls", "`starttls`, `tls` from the first byte on, or `none`"
+    )
     sender: str = _setting("", "the address from which the mails come")
     stewards: str = _setting(
         "", "addresses of those who decide about requests, with commas between"
@@ -157,7 +180,7 @@ class MailSection:
     delegates: str = _setting("", "addresses of those who vote on proposals, with commas between")
     user: str = _setting("", "the name of this node at the mail server; empty: it needs none")
     password_file: str = _setting("", "the file of the password there, mode 0600")
-    language: str = _setting("en", "language of the mails, `en` or `zh-Hans`")
+    language: Literal["en", "zh-Hans"] = _setting("en", "language of the mails, `en` or `zh-Hans`")
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,18 +257,19 @@ def load_config(path: Path) -> Config:
     for name in content:
         if name not in known:
             raise ConfigInvalid(f"{path}: unknown section [{name}]{did_you_mean(name, known)}")
-    sections = {
-        name: _section(path, name, form, content.get(name, {})) for name, form in SECTIONS.items()
+    sections: dict[str, Any] = {
+        name: parse_table(f"{path}: {name}", content.get(name, {}), section)
+        for name, section in SECTIONS.items()
     }
     config = Config(
         **sections,
         peers=_peers(path, content.get("peers", {})),
         witnessed=_keys(path, "witnessed", content.get("witnessed", {}), LOG_KEY_TYPES),
         witnesses=_keys(path, "witnesses", content.get("witnesses", {}), WITNESS_KEY_TYPES),
-        guests=_guests(path, content.get("guests", {})),
+        guests=_string_table(path, "guests", content.get("guests", {})),
         consoles=_consoles(path, content.get("consoles", {})),
-        roles=_table(path, "roles", content.get("roles", {})),
-        sources=_table(path, "sources", content.get("sources", {})),
+        roles=_string_table(path, "roles", content.get("roles", {})),
+        sources=parse_value(f"{path}: sources", content.get("sources", {}), dict),
         file=path.absolute(),
     )
     if not config.node.department:
@@ -313,52 +337,70 @@ def check_address(what: str, address: str) -> tuple[str, int]:
     return host.strip("[]"), int(port)
 
 
-def _table(path: Path, name: str, value: object) -> dict[str, Any]:
-    if not isinstance(value, dict):
-        raise ConfigInvalid(f"{path}: [{name}] is not a table")
-    return value
+def parse_value(name: str, value: object, expected: Any) -> Any:
+    """Validate a TOML value against a type annotation with `msgspec.convert`.
+
+    Args:
+        name: Name of the setting in error messages, such as "node.toml: rpc.tick_ms".
+        expected: Any type that msgspec supports, including `Annotated` constraints.
+
+    Raises:
+        ConfigInvalid: The value has the wrong type or violates a constraint.
+    """
+    try:
+        return msgspec.convert(value, expected)
+    except msgspec.ValidationError as error:
+        problem = str(error).replace(" | null", "")  # TOML has no null
+        for option in (expected, *get_args(expected)):
+            if get_origin(option) is Literal:  # msgspec does not list the choices
+                problem = f"Expected one of {', '.join(map(repr, get_args(option)))}"
+        raise ConfigInvalid(f"{name} = {value!r}: {problem}") from None
 
 
-def _section(path: Path, name: str, form: type, value: object) -> Any:
-    table = _table(path, name, value)
-    known = {entry.name: entry for entry in fields(form)}
-    for key, given in table.items():
-        if key not in known:
-            raise ConfigInvalid(f"{path}: unknown key {name}.{key}{did_you_mean(key, list(known))}")
-        default = known[key].default
-        assert default is not MISSING
-        if type(given) is not type(default):
-            kind = {str: "a text", bool: "true or false", int: "an integer"}[type(default)]
-            raise ConfigInvalid(f"{path}: {name}.{key} = {given!r} is not {kind}")
-        least = known[key].metadata["least"]
-        if least is not None and given < least:
-            raise ConfigInvalid(f"{path}: {name}.{key} = {given} is less than {least}")
-    return form(**table)
+def parse_table(name: str, value: object, schema: type[T]) -> T:
+    """Convert a TOML table to a dataclass whose fields declare the settings.
+
+    Args:
+        name: Name of the table in error messages, such as "node.toml: rpc".
+        schema: The dataclass. Fields without a default are required.
+
+    Raises:
+        ConfigInvalid: A setting is unknown, invalid or missing. The message for an unknown
+            setting suggests the closest valid one.
+    """
+    declared = {entry.name: entry for entry in fields(schema)}  # type: ignore[arg-type]
+    settings = {}
+    for key, given in parse_value(name, value, dict).items():
+        if key not in declared:
+            suggestion = did_you_mean(key, list(declared))
+            raise ConfigInvalid(f"{name}.{key} is an unknown setting{suggestion}")
+        settings[key] = parse_value(f"{name}.{key}", given, declared[key].type)
+    for key, entry in declared.items():
+        if key not in settings and entry.default is MISSING:
+            raise ConfigInvalid(f"{name}.{key} is missing")
+    return schema(**settings)
+
+
+def _string_table(path: Path, name: str, value: object) -> dict[str, str]:
+    table = parse_value(f"{path}: {name}", value, dict)
+    return {key: parse_value(f"{path}: {name}.{key}", each, str) for key, each in table.items()}
 
 
 def _peers(path: Path, value: object) -> dict[str, str]:
     """Return the addresses that replace those of genesis, by node id."""
-    peers = _table(path, "peers", value)
+    peers = _string_table(path, "peers", value)
     for node_id, address in peers.items():
-        if len(node_id) != 64 or not isinstance(address, str):
+        if len(node_id) != 64:
             text = f"{path}: peers.{node_id} is not a node id of 64 digits with host:port"
             raise ConfigInvalid(text)
         check_address(f"{path}: peers.{node_id[:16]}…", address)
     return peers
 
 
-def _guests(path: Path, value: object) -> dict[str, str]:
-    guests = _table(path, "guests", value)
-    for name, folder in guests.items():
-        if not isinstance(folder, str):
-            raise ConfigInvalid(f"{path}: guests.{name} = {folder!r} is not the path of a folder")
-    return guests
-
-
 def _consoles(path: Path, value: object) -> dict[str, str]:
-    consoles = _table(path, "consoles", value)
+    consoles = _string_table(path, "consoles", value)
     for name, address in consoles.items():
-        if not str(address).startswith(("https://", "http://")):
+        if not address.startswith(("https://", "http://")):
             raise ConfigInvalid(f"{path}: consoles.{name} = {address!r} is no URL")
     return {name: address.rstrip("/") for name, address in consoles.items()}
 
@@ -369,7 +411,7 @@ def _check_console(path: Path, config: Config) -> None:
         raise ConfigInvalid(f"{path}: console.issuer needs console.client_id and console.address")
     for group, role in config.roles.items():
         if role not in READERS:
-            more = did_you_mean(str(role), READERS)
+            more = did_you_mean(role, READERS)
             raise ConfigInvalid(f"{path}: roles.{group} = {role!r} is no role{more}")
     try:
         if console.time_zone:  # a small system may know none
@@ -379,9 +421,6 @@ def _check_console(path: Path, config: Config) -> None:
             f"{path}: console.time_zone = {console.time_zone!r} is not known here, as Asia/Shanghai"
         ) from None
 
-
-MAIL_CHOICES = {"security": ("starttls", "tls", "none"), "language": ("en", "zh-Hans")}
-"""Settings of [mail] that have one of a few values."""
 
 _MAIL_ADDRESS = re.compile(r"[^\s@,;<>\"]+@[^\s@,;<>\"]+")
 
@@ -394,11 +433,6 @@ def mail_addresses(value: str) -> tuple[str, ...]:
 def _check_mail(path: Path, config: Config) -> None:
     mail = config.mail
     check_address(f"{path}: mail.server", mail.server)
-    for name, choices in MAIL_CHOICES.items():
-        if getattr(mail, name) not in choices:
-            raise ConfigInvalid(
-                f"{path}: mail.{name} = {getattr(mail, name)!r} is none of {', '.join(choices)}"
-            )
     for name in ("sender", "stewards", "delegates"):
         for address in mail_addresses(getattr(mail, name)):
             if not (address.isascii() and _MAIL_ADDRESS.fullmatch(address)):
@@ -453,9 +487,9 @@ def _keys(
 ) -> dict[str, tuple[VerifierKey, ...]]:
     """Return verifier keys by origin or URL. A text has one or several, with spaces between."""
     found: dict[str, tuple[VerifierKey, ...]] = {}
-    for name, text in _table(path, section, value).items():
+    for name, text in _string_table(path, section, value).items():
         try:
-            keys = tuple(parse_verifier_key(each) for each in str(text).split())
+            keys = tuple(parse_verifier_key(each) for each in text.split())
         except Malformed as error:
             raise ConfigInvalid(f"{path}: {section}: {error}") from None
         if not keys or any(key.signature_type not in types for key in keys):

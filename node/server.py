@@ -294,7 +294,7 @@ def _parts(node: Node, config: Config, identity: Identity) -> dict[str, Any]:
     """Make the parts of a `Service` that belong to one department. config: that of its folder."""
     tokens = Tokens(config.base / config.node.tokens)
     tokens.all()  # reports a faulty file now
-    sources = load_sources(config.sources, config.base)
+    sources = load_sources(config.sources, config.base, file=config.file)
     folder = config.path(config.node.spool)
     private_folder(folder)
     keys = config.path(config.node.keys)

@@ -397,7 +397,7 @@ def _sources(config: Config, node: Config) -> list[HealthCheck]:
     node: the configuration of the node with the ledger.
     """
     try:
-        sources = load_sources(config.sources, config.base)
+        sources = load_sources(config.sources, config.base, file=config.file)
     except NodeError as error:
         return [failure("sources", error)]
     names = sources.datasets

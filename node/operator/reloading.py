@@ -89,7 +89,9 @@ class _Reloading:
         try:
             for each in configs:
                 await asyncio.to_thread(Tokens(each.base / each.node.tokens).all)
-                loaded.append(await asyncio.to_thread(load_sources, each.sources, each.base))
+                loaded.append(
+                    await asyncio.to_thread(load_sources, each.sources, each.base, file=each.file)
+                )
             await asyncio.to_thread(self._certificate.load, config)
         except Exception:
             for sources in loaded:

@@ -10,148 +10,200 @@
 Only nodes with a SQL source load SQLAlchemy, which takes an eighth of a node's start.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from itertools import chain
+from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any, Literal
 from urllib.parse import quote
 
-from node.errors import ConfigInvalid, did_you_mean
+from msgspec import Meta
+
+from node.config import parse_table, parse_value
+from node.errors import ConfigInvalid
 from node.exchange.sources.files import FileSource
 from node.exchange.sources.http import HttpSource
-from node.exchange.sources.notation import DATES, Notation
+from node.exchange.sources.notation import Notation
 from node.exchange.sources.paging import Paging
 from node.exchange.sources.port import Notations, Source, Sources
 from node.shell.files import read_secret
-
-_KEYS: dict[str, tuple[str, ...]] = {
-    "sql": ("url", "table", "schema", "password_file"),
-    "http": (
-        *("url", "token_file", "ca_file", "filters"),
-        *("rows", "cursor", "cursor_parameter", "page_rows", "total"),
-    ),
-    "csv": ("path", "delimiter", "encoding", "skip_lines"),
-    "parquet": ("path",),
-}
-_COMMON = ("kind", "dataset", "columns", "decimal_sign", "dates")
-"""Settings of all kinds."""
-
-_TYPES: dict[str, type] = {"columns": dict, "filters": list, "page_rows": int, "skip_lines": int}
-"""Types of the settings that are no text."""
-
-_REQUIRED = {"sql": ("url", "table"), "http": ("url",), "csv": ("path",), "parquet": ("path",)}
 
 DELIMITER_BYTES_MAX = 4
 """Limit of a CSV file's delimiter, in bytes. DuckDB takes no more."""
 
 
-def load_sources(tables: Mapping[str, Any], base: Path) -> Sources:
-    """Make the sources that a configuration declares. base: its folder. Raises ConfigInvalid."""
+@dataclass(frozen=True, kw_only=True)
+class SourceSettings:
+    """Settings common to all kinds of source."""
+
+    kind: Literal["sql", "http", "csv", "parquet"]
+    dataset: str
+    columns: dict[str, str] | None = None
+    decimal_sign: Literal[",", "."] | None = None
+    dates: Literal["year-first", "day-first", "month-first"] | None = None
+
+    @property
+    def notations(self) -> Notations:
+        """The configured number and date formats."""
+        numbers: Mapping[str | None, Notation] = {",": "comma", ".": "point"}
+        return Notations(numbers.get(self.decimal_sign), self.dates)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SqlSettings(SourceSettings):
+    """Settings of a database table or view."""
+
+    url: str
+    table: str
+    schema: str | None = None
+    password_file: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class HttpSettings(SourceSettings):
+    """Settings of an HTTP API that returns rows as JSON."""
+
+    url: str
+    token_file: str | None = None
+    ca_file: str | None = None
+    filters: tuple[str, ...] = ()
+    rows: str | None = None
+    cursor: str | None = None
+    cursor_parameter: str | None = None
+    page_rows: Annotated[int, Meta(ge=0)] | None = None
+    total: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class ParquetSettings(SourceSettings):
+    """Settings of a Parquet file."""
+
+    path: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class CsvSettings(SourceSettings):
+    """Settings of a CSV file."""
+
+    path: str
+    delimiter: str | None = None
+    encoding: str = "utf-8"
+    skip_lines: Annotated[int, Meta(ge=0)] = 0
+
+
+_SCHEMAS: dict[str, type[SourceSettings]] = {
+    "sql": SqlSettings,
+    "http": HttpSettings,
+    "csv": CsvSettings,
+    "parquet": ParquetSettings,
+}
+
+
+def load_sources(tables: Mapping[str, Any], base: Path, *, file: Path | None = None) -> Sources:
+    """Create the sources that a configuration declares.
+
+    Args:
+        tables: The `[sources]` section, by source name.
+        base: Directory against which relative paths are resolved.
+        file: The configuration file, for error messages.
+
+    Raises:
+        ConfigInvalid: A setting is invalid, or two sources feed the same dataset.
+    """
     found: dict[str, Source] = {}
-    for name, table in tables.items():
-        if not isinstance(table, dict):
-            raise ConfigInvalid(f"sources.{name} is not a table")
-        _check_keys(name, table, tuple(dict.fromkeys(chain(_COMMON, *_KEYS.values()))))
-        dataset = table.get("dataset")
-        if not isinstance(dataset, str):
-            raise ConfigInvalid(f"sources.{name}.dataset is missing")
-        if dataset in found:
-            raise ConfigInvalid(f"sources.{name}: the dataset {dataset} has a source already")
-        found[dataset] = _source(name, table, base)
+    try:
+        for name, table in tables.items():
+            settings = _parse_settings(f"sources.{name}", table)
+            if settings.dataset in found:
+                raise ConfigInvalid(
+                    f"sources.{name}: the dataset {settings.dataset} has a source already"
+                )
+            found[settings.dataset] = _create_source(name, settings, base)
+    except ConfigInvalid as error:
+        if file is None:
+            raise
+        raise ConfigInvalid(f"{file}: {error}", remedy=error.remedy) from None
     return Sources(found)
 
 
-def _source(name: str, table: Mapping[str, Any], base: Path) -> Source:
+def _parse_settings(name: str, value: object) -> SourceSettings:
+    table = parse_value(name, value, dict)
     kind = table.get("kind")
-    if not isinstance(kind, str) or kind not in _KEYS:
-        raise ConfigInvalid(f"sources.{name}.kind = {kind!r} is none of {', '.join(_KEYS)}")
-    known = (*_COMMON, *_KEYS[kind])
-    _check_keys(name, table, known)
-    for key, value in table.items():
-        right = _TYPES.get(key, str)
-        if type(value) is not right:
-            raise ConfigInvalid(f"sources.{name}.{key} = {value!r} is not a {right.__name__}")
-        fault = _fault(key, value)
-        if fault is not None:
-            raise ConfigInvalid(f"sources.{name}.{key} = {value!r}: {fault}")
-    for key in _REQUIRED[kind]:
-        if key not in table:
-            raise ConfigInvalid(f"sources.{name}.{key} is missing")
+    if isinstance(kind, str) and kind in _SCHEMAS:
+        return parse_table(name, table, _SCHEMAS[kind])
+    # Report the invalid, misspelled or missing `kind`, not the settings that depend on it.
+    specific = {entry.name for schema in _SCHEMAS.values() for entry in fields(schema)}
+    specific -= {entry.name for entry in fields(SourceSettings)}
+    return parse_table(name, {k: v for k, v in table.items() if k not in specific}, SourceSettings)
+
+
+def _create_source(name: str, settings: SourceSettings, base: Path) -> Source:
     try:
-        return _make(name, kind, table, base)
+        if isinstance(settings, SqlSettings):
+            return _sql_source(name, settings, base)
+        if isinstance(settings, HttpSettings):
+            return _http_source(name, settings, base)
+        if isinstance(settings, CsvSettings):
+            return _csv_source(name, settings, base)
+        assert isinstance(settings, ParquetSettings)
+        return FileSource(
+            name,
+            path=base / settings.path,
+            form="parquet",
+            columns=settings.columns,
+            notations=settings.notations,
+        )
     except (ValueError, LookupError) as error:
         raise ConfigInvalid(f"sources.{name}: {error}") from None
+
+
+def _http_source(name: str, settings: HttpSettings, base: Path) -> Source:
+    try:
+        return HttpSource(
+            name,
+            url=settings.url,
+            token=_secret(name, settings.token_file, base),
+            ca_file=None if settings.ca_file is None else str(base / settings.ca_file),
+            columns=settings.columns,
+            paging=Paging(
+                settings.rows,
+                settings.cursor,
+                settings.cursor_parameter,
+                settings.page_rows,
+                settings.total,
+            ),
+            filters=settings.filters,
+            notations=settings.notations,
+        )
     except OSError as error:
         raise ConfigInvalid(
-            f"sources.{name}.ca_file = {table['ca_file']!r} cannot be used: {error.strerror}"
+            f"sources.{name}.ca_file = {settings.ca_file!r} cannot be used: {error.strerror}"
         ) from None
 
 
-def _check_keys(name: str, table: Mapping[str, Any], known: Sequence[str]) -> None:
-    for key in table:
-        if key not in known:
-            raise ConfigInvalid(f"unknown key sources.{name}.{key}{did_you_mean(key, known)}")
-
-
-def _fault(key: str, value: Any) -> str | None:
-    """Return the fault of a value of the right type, or None."""
-    if key == "columns" and not all(isinstance(column, str) for column in value.values()):
-        return "a column's name is a text"
-    if key == "filters" and not all(isinstance(column, str) for column in value):
-        return "a column's name is a text"
-    if key in ("skip_lines", "page_rows") and value < 0:
-        return "it is less than 0"
-    if key == "delimiter" and (
-        not 1 <= len(value.encode()) <= DELIMITER_BYTES_MAX or set(value) & set('"\r\n')
+def _csv_source(name: str, settings: CsvSettings, base: Path) -> Source:
+    delimiter = settings.delimiter
+    if delimiter is not None and (
+        not 1 <= len(delimiter.encode()) <= DELIMITER_BYTES_MAX or set(delimiter) & set('"\r\n')
     ):
-        return f"it is 1 to {DELIMITER_BYTES_MAX} bytes, no quotation mark and no line's end"
-    if key == "decimal_sign" and value not in (",", "."):
-        return 'it is "," or "."'
-    if key == "dates" and value not in DATES:
-        return f"it is none of {', '.join(DATES)}"
-    return None
-
-
-def _make(name: str, kind: str, table: Mapping[str, Any], base: Path) -> Source:
-    numbers: Mapping[str | None, Notation] = {",": "comma", ".": "point"}
-    notations = Notations(numbers.get(table.get("decimal_sign")), table.get("dates"))
-    if kind == "sql":
-        return _sql(name, table, base, notations)
-    if kind == "http":
-        ca_file = table.get("ca_file")
-        return HttpSource(
-            name,
-            url=table["url"],
-            token=_secret(name, table.get("token_file"), base),
-            ca_file=None if ca_file is None else str(base / ca_file),
-            columns=table.get("columns"),
-            paging=Paging(
-                table.get("rows"),
-                table.get("cursor"),
-                table.get("cursor_parameter"),
-                table.get("page_rows"),
-                table.get("total"),
-            ),
-            filters=table.get("filters", ()),
-            notations=notations,
+        raise ConfigInvalid(
+            f"sources.{name}.delimiter = {delimiter!r}: Expected 1 to {DELIMITER_BYTES_MAX} bytes "
+            "without quotation marks or line breaks"
         )
-    encoding = table.get("encoding", "utf-8")
-    "".encode(encoding)
+    "".encode(settings.encoding)  # raises LookupError for an unknown encoding
     return FileSource(
         name,
-        path=base / table["path"],
-        form="csv" if kind == "csv" else "parquet",
-        columns=table.get("columns"),
-        delimiter=table.get("delimiter"),
-        encoding=encoding,
-        skip_lines=table.get("skip_lines", 0),
-        notations=notations,
+        path=base / settings.path,
+        form="csv",
+        columns=settings.columns,
+        delimiter=delimiter,
+        encoding=settings.encoding,
+        skip_lines=settings.skip_lines,
+        notations=settings.notations,
     )
 
 
-def _sql(name: str, table: Mapping[str, Any], base: Path, notations: Notations) -> Source:
-    """Raises ConfigInvalid."""
+def _sql_source(name: str, settings: SqlSettings, base: Path) -> Source:
     from sqlalchemy.exc import ArgumentError, NoSuchModuleError
 
     from node.exchange.sources.sql import SqlSource
@@ -159,12 +211,12 @@ def _sql(name: str, table: Mapping[str, Any], base: Path, notations: Notations) 
     try:
         return SqlSource(
             name,
-            url=_placed(table["url"], base),
-            table=table["table"],
-            schema=table.get("schema"),
-            columns=table.get("columns"),
-            password=_secret(name, table.get("password_file"), base),
-            notations=notations,
+            url=_placed(settings.url, base),
+            table=settings.table,
+            schema=settings.schema,
+            columns=settings.columns,
+            password=_secret(name, settings.password_file, base),
+            notations=settings.notations,
         )
     except (ArgumentError, NoSuchModuleError) as error:
         raise ConfigInvalid(f"sources.{name}: {error}") from None

@@ -1245,15 +1245,15 @@ def test_rows_and_pages_are_found_where_the_configuration_says(upstream: Upstrea
     ("table", "hint"),
     [
         ({"kind": "sql", "dataset": "d", "url": "sqlite:///r.db", "tabel": "r"}, "table"),
-        ({"kind": "sq", "dataset": "d"}, "none of sql"),
+        ({"kind": "sq", "dataset": "d"}, "one of 'sql'"),
         ({"kind": "csv", "datset": "d", "path": "r.csv"}, "did you mean dataset"),
         ({"knd": "csv", "dataset": "d", "path": "r.csv"}, "did you mean kind"),
         ({"kind": "csv", "path": "r.csv"}, "dataset is missing"),
         ({"kind": "csv", "dataset": "d"}, "path is missing"),
         ({"kind": "csv", "dataset": "d", "path": "r.csv", "encoding": "utf-9"}, "utf-9"),
-        ({"kind": "csv", "dataset": "d", "path": "r.csv", "skip_lines": "1"}, "not a int"),
-        ({"kind": "http", "dataset": "d", "url": "http://h/", "page_rows": -1}, "less than 0"),
-        ({"kind": "http", "dataset": "d", "url": "http://h/", "filters": [1]}, "name is a text"),
+        ({"kind": "csv", "dataset": "d", "path": "r.csv", "skip_lines": "1"}, "Expected `int`"),
+        ({"kind": "http", "dataset": "d", "url": "http://h/", "page_rows": -1}, ">= 0"),
+        ({"kind": "http", "dataset": "d", "url": "http://h/", "filters": [1]}, "Expected `str`"),
         (
             {"kind": "sql", "dataset": "d", "url": "mssql://h/d", "table": "r"},
             "not installed: pyodbc",
@@ -1261,8 +1261,8 @@ def test_rows_and_pages_are_found_where_the_configuration_says(upstream: Upstrea
     ],
 )
 def test_a_wrong_setting_is_named(tmp_path: Path, table: dict[str, Any], hint: str) -> None:
-    with pytest.raises(ConfigInvalid, match=hint):
-        load_sources({"residents": table}, tmp_path)
+    with pytest.raises(ConfigInvalid, match=f"^node.toml: sources.residents.*{hint}"):
+        load_sources({"residents": table}, tmp_path, file=Path("node.toml"))
 
 
 def test_a_token_that_others_can_read_is_refused(tmp_path: Path) -> None:
