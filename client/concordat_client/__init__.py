@@ -28,6 +28,7 @@ from concordat_client.errors import (
     OtherHistory,
     Problem,
     ProofRefused,
+    ResponseMismatch,
     Unreachable,
 )
 from concordat_client.models import Answer, Dataset, Event, Grant, GrantPart, GrantRequest, Written
@@ -51,6 +52,7 @@ __all__ = [
     "Problem",
     "ProofRefused",
     "Proved",
+    "ResponseMismatch",
     "Trust",
     "Unreachable",
     "Written",

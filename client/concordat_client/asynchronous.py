@@ -1,10 +1,12 @@
 """The client for programs with asyncio. `synchronous.py` is made from this file."""
 
+import os
 import re
 import secrets
 from asyncio import Lock, sleep
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import replace
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from time import monotonic
@@ -21,6 +23,7 @@ from concordat_client.errors import (
     OtherHistory,
     Problem,
     ProofRefused,
+    ResponseMismatch,
     Unreachable,
 )
 from concordat_client.hashing import continues
@@ -82,12 +85,26 @@ ELSEWHERE_TRIES_MAX = 20
 ELSEWHERE_PAUSE_S = 0.2
 """Limit of the times that it is asked again in such a case, and the pause before each: 4 s."""
 
+REQUEST_ID = "X-Request-Id"
+"""Header with a random ID for each attempt. The node echoes it in its response."""
+
+
+@dataclass(frozen=True, slots=True)
+class _ProcessState:
+    """The resources of a client that must not be shared across a fork."""
+
+    http: httpx2.AsyncClient
+    checkpoint_lock: Lock = field(default_factory=Lock)
+
 
 class AsyncClient:
     """A client of the department's own node, with an app's token.
 
     With a genesis file it checks receipts, checkpoints and proof files, and that the ledger only
     grows. It does not check the catalogue, grants and events.
+
+    The client is fork-safe: each process opens its own connections, and never uses or closes those
+    of its parent. A response is accepted only if it carries the ID of its request.
     """
 
     def __init__(
@@ -98,7 +115,7 @@ class AsyncClient:
         genesis: File | None = None,
         voters: File | None = None,
         memory: str | Path | None = None,
-        http: httpx2.AsyncClient | None = None,
+        http_factory: Callable[[], httpx2.AsyncClient] | None = None,
     ) -> None:
         """Make a client. url: the node's address, as http://127.0.0.1:8400. token: its secret, also
         with blanks or a line end around it, as a file has it.
@@ -107,7 +124,8 @@ class AsyncClient:
         bytes; without it, the client asks the node for it once the voters have changed. memory: the
         file that remembers the newest checkpoint, by default beside the genesis file with `.seen`
         at the end; if the genesis is given as bytes, by default only this client remembers it.
-        http: a client with other time limits or certificates. Raises ConcordatError for files that
+        http_factory: creates an HTTP client with other timeouts or certificates. It is called once
+        in each process and must return a new client each time. Raises ConcordatError for files that
         cannot be used, for an address without http:// or https://, and for what is no token.
         """
         if not url.lower().startswith(("http://", "https://")):
@@ -119,7 +137,13 @@ class AsyncClient:
         token = token.strip()
         if _TOKEN.fullmatch(token) is None:  # an error never repeats it
             raise ConcordatError("The token has characters that no token has.", code="no-token")
-        self._http = http or httpx2.AsyncClient(timeout=60, trust_env=False)
+        self._http_factory = http_factory or partial(
+            httpx2.AsyncClient, timeout=60, trust_env=False
+        )
+        # A child keeps what it inherits referenced but unused: finalizing it could shut down
+        # sockets that the parent still uses.
+        self._states: dict[int, _ProcessState] = {}
+        self._inherited_streams: list[object] = []
         self._url = url.rstrip("/").removesuffix("/v1")
         self._headers = {"Authorization": f"Bearer {token}"}
         self._trust: Trust | None = None
@@ -130,7 +154,6 @@ class AsyncClient:
                 memory = f"{genesis}.seen"
             seen = None if memory is None else Path(memory)
             self._memory = Memory(seen, *self._trust.ledger_ids)
-            self._remembering = Lock()
             self._has_shown = False  # has the node shown a checkpoint that this client accepts?
 
     async def __aenter__(self) -> Self:
@@ -140,8 +163,17 @@ class AsyncClient:
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Close the connections."""
-        await self._http.aclose()
+        """Close the connections that this process has opened."""
+        if state := self._states.get(os.getpid()):
+            await state.http.aclose()
+
+    def _state(self) -> _ProcessState:
+        """Return the connection pool and lock of this process, creating them on first use."""
+        pid = os.getpid()
+        # setdefault is atomic. A lock here could be inherited in the locked state.
+        return self._states.get(pid) or self._states.setdefault(
+            pid, _ProcessState(self._http_factory())
+        )
 
     # Exchanges.
 
@@ -199,7 +231,9 @@ class AsyncClient:
                 break
             path = f"/v1/exchanges/{answer.exchange_id}/rows"
             page = partial(self._read, path, start=answer.next)
-            answer = _answer(await self._known(page))
+            exchange_id, answer = answer.exchange_id, _answer(await self._known(page))
+            if answer.exchange_id != exchange_id:
+                raise ResponseMismatch("the page belongs to another exchange")
         if receipt is not None:
             contents.check(receipt)
 
@@ -250,7 +284,8 @@ class AsyncClient:
 
     async def _newest(self) -> Checkpoint:
         self._trusted()
-        async with self._remembering:  # or an older answer could come after a newer one
+        # Without the lock, an older checkpoint could arrive after a newer one.
+        async with self._state().checkpoint_lock:
             while True:
                 old = self._memory.read()
                 note = await self._get("/v1/checkpoint")
@@ -300,27 +335,31 @@ class AsyncClient:
 
     async def prove_receipt(self, receipt_record: str, exchange_id: str) -> bytes:
         """Get the proof file of an exchange's receipt. Its answer has both ids."""
-        return await self._proof(f"/v1/records/{receipt_record}/proof", exchange_id=exchange_id)
+        path = f"/v1/records/{receipt_record}/proof"
+        return await self._proof(path, "receipt", exchange_id, exchange_id=exchange_id)
 
     async def prove_record(self, record_id: str) -> bytes:
         """Get the proof file of a record."""
         await self._read(f"/v1/records/{record_id}", consistent="true")  # is there one?
-        return await self._proof(f"/v1/records/{record_id}/proof")
+        return await self._proof(f"/v1/records/{record_id}/proof", "record", record_id)
 
     async def prove_grant(self, grant_id: str) -> bytes:
         """Get the proof file of a grant's terms and status."""
         await self.grant(grant_id)  # is there one?
-        return await self._proof(f"/v1/grants/{grant_id}/proof")
+        return await self._proof(f"/v1/grants/{grant_id}/proof", "grant", grant_id)
 
     async def voters(self) -> bytes:
         """Get the voter chain. Proofs need it once the voters have changed."""
         return (await self._get("/v1/ledger/voters")).content
 
-    async def _proof(self, path: str, **parameters: str) -> bytes:
-        """Get a proof file, and check it if there is a genesis file."""
+    async def _proof(self, path: str, kind: str, id_prefix: str, **parameters: str) -> bytes:
+        """Get a proof file. With a genesis file, verify it and that it proves the requested ID."""
         data = (await self._known(partial(self._get, path, **parameters))).content
         if self._trust is not None:
-            await self._judge(partial(check_proof, data))
+            proved = await self._judge(partial(check_proof, data))
+            id_field = "exchange_id" if kind == "receipt" else f"{kind}_id"
+            if proved.kind != kind or not proved.facts[id_field].startswith(id_prefix.lower()):
+                raise ProofRefused(f"it is not about the requested {kind}")
         return data
 
     async def _continues(self, old: tuple[int, bytes], new: tuple[int, bytes]) -> bool:
@@ -410,8 +449,23 @@ class AsyncClient:
 
         after: an event's id, or a block's height. kind: of records, as `grant.revoke`.
         """
+        while True:
+            pid, stream = os.getpid(), self._events(after, kind)
+            try:
+                async for event in stream:
+                    after = event.id
+                    yield event
+                    if os.getpid() != pid:
+                        break  # forked: resume on a connection of this process
+            finally:
+                if os.getpid() == pid:
+                    await stream.aclose()
+                else:
+                    self._inherited_streams.append(stream)
+
+    async def _events(self, after: str | int, kind: str | None) -> AsyncGenerator[Event, None]:
         parameters = {} if kind is None else {"kind": kind}
-        headers = dict(self._headers)
+        headers: dict[str, str] = {}
         if isinstance(after, int):
             parameters["after_height"] = str(after)
         else:
@@ -420,8 +474,8 @@ class AsyncClient:
         while True:
             why = "the stream ended"
             try:
-                async with self._http.stream(
-                    "GET", f"{self._url}/v1/events", params=parameters, headers=headers, timeout=30
+                async with self._open(
+                    "GET", "/v1/events", headers, params=parameters, timeout=30
                 ) as response:
                     if response.is_error:
                         await response.aread()
@@ -442,6 +496,8 @@ class AsyncClient:
                                 tries = 0
             except httpx2.TransportError as error:
                 why = str(error) or type(error).__name__
+            except ResponseMismatch as error:
+                why = error.why
             tries += 1
             if tries == STREAM_TRIES_MAX:
                 raise Unreachable(why)
@@ -480,7 +536,6 @@ class AsyncClient:
     async def _send(
         self, method: str, path: str, headers: Mapping[str, str] | None = None, **content: Any
     ) -> httpx2.Response:
-        headers = self._headers | dict(headers or {})
         latest_s = monotonic() + TRYING_S_MAX
         tries = 0
         while True:
@@ -488,9 +543,10 @@ class AsyncClient:
             error: ConcordatError
             pause_s = _pause_s(tries)
             try:
-                response = await self._http.request(
-                    method, f"{self._url}{path}", headers=headers, **content
-                )
+                async with self._open(method, path, headers or {}, **content) as response:
+                    await response.aread()
+            except ResponseMismatch as mismatch:
+                error = mismatch
             except httpx2.TransportError as broken:
                 error = Unreachable(str(broken) or type(broken).__name__)
             else:
@@ -505,6 +561,32 @@ class AsyncClient:
             if tries == TRIES_MAX or monotonic() + pause_s > latest_s:
                 raise error
             await sleep(pause_s)
+
+    @asynccontextmanager
+    async def _open(
+        self, method: str, path: str, headers: Mapping[str, str], **options: Any
+    ) -> AsyncIterator[httpx2.Response]:
+        """Send a request once and yield its response, with the body still unread.
+
+        Raises:
+            ResponseMismatch: The response belongs to another request. Its body is never read, so
+                its connection is closed instead of being reused.
+            Problem: A successful response has no request ID, so no node has sent it.
+        """
+        request_id = secrets.token_hex(16)
+        headers = {**self._headers, **headers, REQUEST_ID: request_id}
+        http, url = self._state().http, f"{self._url}{path}"
+        async with http.stream(method, url, headers=headers, **options) as response:
+            echoed = response.headers.get(REQUEST_ID)
+            if echoed not in (None, request_id):
+                raise ResponseMismatch("it carries the ID of another request")
+            if echoed is None and not response.is_error:  # a proxy's own errors have no ID
+                detail = f"the response has no {REQUEST_ID} header, so it is not from a node"
+                remedy = f"Check the URL, and that proxies pass {REQUEST_ID} on unchanged."
+                raise Problem(
+                    response.status_code, "no-node", detail, code="no-node", remedy=remedy
+                )
+            yield response
 
 
 def _pause_s(tries: int) -> float:

@@ -17,6 +17,10 @@ CODES = {
         "No answer came, in as many tries as are allowed.",
         "Check the address and the network, and whether the node runs (GET /readyz).",
     ),
+    "response-mismatch": (
+        "A response belongs to another request. The client has discarded it.",
+        "Check that no proxy caches responses or replaces the X-Request-Id header.",
+    ),
     "no-token": (
         "The text that the app gave is not a token.",
         "Give the token as `concordat-node token add` printed it, after the node's address.",
@@ -87,6 +91,14 @@ class Unreachable(ConcordatError):
             f"The node did not answer: {why}.",
             code="unreachable",
         )
+
+
+class ResponseMismatch(ConcordatError):
+    """A response belongs to another request, and was discarded."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(f"The response was discarded: {why}.", code="response-mismatch")
+        self.why = why
 
 
 class Problem(ConcordatError):

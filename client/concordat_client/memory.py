@@ -99,6 +99,8 @@ def _locked(path: Path) -> Iterator[None]:
         fcntl.flock(folder, fcntl.LOCK_EX)
         yield
     finally:
+        # Closing is not enough: a child that was forked meanwhile shares the descriptor's lock.
+        fcntl.flock(folder, fcntl.LOCK_UN)
         os.close(folder)
 
 

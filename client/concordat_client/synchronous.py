@@ -1,11 +1,13 @@
 """The client for programs without asyncio. `client/generate.py` made this file: change the other."""
 
+import os
 import re
 import secrets
 from threading import Lock
 from time import sleep
-from collections.abc import Iterator, Callable, Mapping
-from dataclasses import replace
+from collections.abc import Generator, Iterator, Callable, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from time import monotonic
@@ -22,6 +24,7 @@ from concordat_client.errors import (
     OtherHistory,
     Problem,
     ProofRefused,
+    ResponseMismatch,
     Unreachable,
 )
 from concordat_client.hashing import continues
@@ -83,12 +86,26 @@ ELSEWHERE_TRIES_MAX = 20
 ELSEWHERE_PAUSE_S = 0.2
 """Limit of the times that it is asked again in such a case, and the pause before each: 4 s."""
 
+REQUEST_ID = "X-Request-Id"
+"""Header with a random ID for each attempt. The node echoes it in its response."""
+
+
+@dataclass(frozen=True, slots=True)
+class _ProcessState:
+    """The resources of a client that must not be shared across a fork."""
+
+    http: httpx2.Client
+    checkpoint_lock: Lock = field(default_factory=Lock)
+
 
 class Client:
     """A client of the department's own node, with an app's token.
 
     With a genesis file it checks receipts, checkpoints and proof files, and that the ledger only
     grows. It does not check the catalogue, grants and events.
+
+    The client is fork-safe: each process opens its own connections, and never uses or closes those
+    of its parent. A response is accepted only if it carries the ID of its request.
     """
 
     def __init__(
@@ -99,7 +116,7 @@ class Client:
         genesis: File | None = None,
         voters: File | None = None,
         memory: str | Path | None = None,
-        http: httpx2.Client | None = None,
+        http_factory: Callable[[], httpx2.Client] | None = None,
     ) -> None:
         """Make a client. url: the node's address, as http://127.0.0.1:8400. token: its secret, also
         with blanks or a line end around it, as a file has it.
@@ -108,7 +125,8 @@ class Client:
         bytes; without it, the client asks the node for it once the voters have changed. memory: the
         file that remembers the newest checkpoint, by default beside the genesis file with `.seen`
         at the end; if the genesis is given as bytes, by default only this client remembers it.
-        http: a client with other time limits or certificates. Raises ConcordatError for files that
+        http_factory: creates an HTTP client with other timeouts or certificates. It is called once
+        in each process and must return a new client each time. Raises ConcordatError for files that
         cannot be used, for an address without http:// or https://, and for what is no token.
         """
         if not url.lower().startswith(("http://", "https://")):
@@ -120,7 +138,13 @@ class Client:
         token = token.strip()
         if _TOKEN.fullmatch(token) is None:  # an error never repeats it
             raise ConcordatError("The token has characters that no token has.", code="no-token")
-        self._http = http or httpx2.Client(timeout=60, trust_env=False)
+        self._http_factory = http_factory or partial(
+            httpx2.Client, timeout=60, trust_env=False
+        )
+        # A child keeps what it inherits referenced but unused: finalizing it could shut down
+        # sockets that the parent still uses.
+        self._states: dict[int, _ProcessState] = {}
+        self._inherited_streams: list[object] = []
         self._url = url.rstrip("/").removesuffix("/v1")
         self._headers = {"Authorization": f"Bearer {token}"}
         self._trust: Trust | None = None
@@ -131,7 +155,6 @@ class Client:
                 memory = f"{genesis}.seen"
             seen = None if memory is None else Path(memory)
             self._memory = Memory(seen, *self._trust.ledger_ids)
-            self._remembering = Lock()
             self._has_shown = False  # has the node shown a checkpoint that this client accepts?
 
     def __enter__(self) -> Self:
@@ -141,8 +164,17 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Close the connections."""
-        self._http.close()
+        """Close the connections that this process has opened."""
+        if state := self._states.get(os.getpid()):
+            state.http.close()
+
+    def _state(self) -> _ProcessState:
+        """Return the connection pool and lock of this process, creating them on first use."""
+        pid = os.getpid()
+        # setdefault is atomic. A lock here could be inherited in the locked state.
+        return self._states.get(pid) or self._states.setdefault(
+            pid, _ProcessState(self._http_factory())
+        )
 
     # Exchanges.
 
@@ -200,7 +232,9 @@ class Client:
                 break
             path = f"/v1/exchanges/{answer.exchange_id}/rows"
             page = partial(self._read, path, start=answer.next)
-            answer = _answer(self._known(page))
+            exchange_id, answer = answer.exchange_id, _answer(self._known(page))
+            if answer.exchange_id != exchange_id:
+                raise ResponseMismatch("the page belongs to another exchange")
         if receipt is not None:
             contents.check(receipt)
 
@@ -251,7 +285,8 @@ class Client:
 
     def _newest(self) -> Checkpoint:
         self._trusted()
-        with self._remembering:  # or an older answer could come after a newer one
+        # Without the lock, an older checkpoint could arrive after a newer one.
+        with self._state().checkpoint_lock:
             while True:
                 old = self._memory.read()
                 note = self._get("/v1/checkpoint")
@@ -301,27 +336,31 @@ class Client:
 
     def prove_receipt(self, receipt_record: str, exchange_id: str) -> bytes:
         """Get the proof file of an exchange's receipt. Its answer has both ids."""
-        return self._proof(f"/v1/records/{receipt_record}/proof", exchange_id=exchange_id)
+        path = f"/v1/records/{receipt_record}/proof"
+        return self._proof(path, "receipt", exchange_id, exchange_id=exchange_id)
 
     def prove_record(self, record_id: str) -> bytes:
         """Get the proof file of a record."""
         self._read(f"/v1/records/{record_id}", consistent="true")  # is there one?
-        return self._proof(f"/v1/records/{record_id}/proof")
+        return self._proof(f"/v1/records/{record_id}/proof", "record", record_id)
 
     def prove_grant(self, grant_id: str) -> bytes:
         """Get the proof file of a grant's terms and status."""
         self.grant(grant_id)  # is there one?
-        return self._proof(f"/v1/grants/{grant_id}/proof")
+        return self._proof(f"/v1/grants/{grant_id}/proof", "grant", grant_id)
 
     def voters(self) -> bytes:
         """Get the voter chain. Proofs need it once the voters have changed."""
         return (self._get("/v1/ledger/voters")).content
 
-    def _proof(self, path: str, **parameters: str) -> bytes:
-        """Get a proof file, and check it if there is a genesis file."""
+    def _proof(self, path: str, kind: str, id_prefix: str, **parameters: str) -> bytes:
+        """Get a proof file. With a genesis file, verify it and that it proves the requested ID."""
         data = (self._known(partial(self._get, path, **parameters))).content
         if self._trust is not None:
-            self._judge(partial(check_proof, data))
+            proved = self._judge(partial(check_proof, data))
+            id_field = "exchange_id" if kind == "receipt" else f"{kind}_id"
+            if proved.kind != kind or not proved.facts[id_field].startswith(id_prefix.lower()):
+                raise ProofRefused(f"it is not about the requested {kind}")
         return data
 
     def _continues(self, old: tuple[int, bytes], new: tuple[int, bytes]) -> bool:
@@ -411,8 +450,23 @@ class Client:
 
         after: an event's id, or a block's height. kind: of records, as `grant.revoke`.
         """
+        while True:
+            pid, stream = os.getpid(), self._events(after, kind)
+            try:
+                for event in stream:
+                    after = event.id
+                    yield event
+                    if os.getpid() != pid:
+                        break  # forked: resume on a connection of this process
+            finally:
+                if os.getpid() == pid:
+                    stream.close()
+                else:
+                    self._inherited_streams.append(stream)
+
+    def _events(self, after: str | int, kind: str | None) -> Generator[Event, None]:
         parameters = {} if kind is None else {"kind": kind}
-        headers = dict(self._headers)
+        headers: dict[str, str] = {}
         if isinstance(after, int):
             parameters["after_height"] = str(after)
         else:
@@ -421,8 +475,8 @@ class Client:
         while True:
             why = "the stream ended"
             try:
-                with self._http.stream(
-                    "GET", f"{self._url}/v1/events", params=parameters, headers=headers, timeout=30
+                with self._open(
+                    "GET", "/v1/events", headers, params=parameters, timeout=30
                 ) as response:
                     if response.is_error:
                         response.read()
@@ -443,6 +497,8 @@ class Client:
                                 tries = 0
             except httpx2.TransportError as error:
                 why = str(error) or type(error).__name__
+            except ResponseMismatch as error:
+                why = error.why
             tries += 1
             if tries == STREAM_TRIES_MAX:
                 raise Unreachable(why)
@@ -481,7 +537,6 @@ class Client:
     def _send(
         self, method: str, path: str, headers: Mapping[str, str] | None = None, **content: Any
     ) -> httpx2.Response:
-        headers = self._headers | dict(headers or {})
         latest_s = monotonic() + TRYING_S_MAX
         tries = 0
         while True:
@@ -489,9 +544,10 @@ class Client:
             error: ConcordatError
             pause_s = _pause_s(tries)
             try:
-                response = self._http.request(
-                    method, f"{self._url}{path}", headers=headers, **content
-                )
+                with self._open(method, path, headers or {}, **content) as response:
+                    response.read()
+            except ResponseMismatch as mismatch:
+                error = mismatch
             except httpx2.TransportError as broken:
                 error = Unreachable(str(broken) or type(broken).__name__)
             else:
@@ -506,6 +562,32 @@ class Client:
             if tries == TRIES_MAX or monotonic() + pause_s > latest_s:
                 raise error
             sleep(pause_s)
+
+    @contextmanager
+    def _open(
+        self, method: str, path: str, headers: Mapping[str, str], **options: Any
+    ) -> Iterator[httpx2.Response]:
+        """Send a request once and yield its response, with the body still unread.
+
+        Raises:
+            ResponseMismatch: The response belongs to another request. Its body is never read, so
+                its connection is closed instead of being reused.
+            Problem: A successful response has no request ID, so no node has sent it.
+        """
+        request_id = secrets.token_hex(16)
+        headers = {**self._headers, **headers, REQUEST_ID: request_id}
+        http, url = self._state().http, f"{self._url}{path}"
+        with http.stream(method, url, headers=headers, **options) as response:
+            echoed = response.headers.get(REQUEST_ID)
+            if echoed not in (None, request_id):
+                raise ResponseMismatch("it carries the ID of another request")
+            if echoed is None and not response.is_error:  # a proxy's own errors have no ID
+                detail = f"the response has no {REQUEST_ID} header, so it is not from a node"
+                remedy = f"Check the URL, and that proxies pass {REQUEST_ID} on unchanged."
+                raise Problem(
+                    response.status_code, "no-node", detail, code="no-node", remedy=remedy
+                )
+            yield response
 
 
 def _pause_s(tries: int) -> float:

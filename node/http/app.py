@@ -44,11 +44,12 @@ from node.http.problems import (
     answer_uncounted,
     answer_validation,
 )
+from node.http.request_id import RequestIdMiddleware
 from node.http.routing import RouteGroup
 from node.http.service import Service
 
 
-def make_app(service: Service) -> Edge:
+def make_app(service: Service) -> RequestIdMiddleware:
     """Make the ASGI application of one node."""
     direct = {
         f"/v1{route.path}": route
@@ -56,7 +57,7 @@ def make_app(service: Service) -> Edge:
         if isinstance(route, DirectRoute)
     }
     pages = _pages if service.config.console.enabled else None
-    return Edge(make_routes(service), direct, service, pages)
+    return RequestIdMiddleware(Edge(make_routes(service), direct, service, pages))
 
 
 async def _pages(service: Service) -> WebPages:

@@ -138,7 +138,7 @@ class Changing(httpx2.HTTPTransport):
         response = super().handle_request(request)
         if not request.url.path.endswith(self._ending):
             return response
-        headers = {"Content-Type": response.headers["Content-Type"]}
+        headers = {name: response.headers[name] for name in ("Content-Type", "X-Request-Id")}
         content = self._change(response.read())
         response.close()
         return httpx2.Response(response.status_code, headers=headers, content=content)

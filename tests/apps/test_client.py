@@ -40,7 +40,7 @@ def client_of(
     """A client; with a memory it checks what the node says."""
     http = httpx2.Client(transport=line or httpx2.HTTPTransport())
     genesis = node.genesis if memory else None
-    return Client(node.url, node.token, genesis=genesis, memory=memory, http=http)
+    return Client(node.url, node.token, genesis=genesis, memory=memory, http_factory=lambda: http)
 
 
 def wanted(node: Developing) -> GrantRequest:
@@ -238,12 +238,13 @@ def test_connections_that_bring_heartbeats_for_a_while_are_no_failed_tries(
     monkeypatch.setattr(synchronous, "sleep", lambda _: None)
     answers = chain([b":\n\n"] * 2 * synchronous.STREAM_TRIES_MAX, [b"id: 7/0\ndata: {}\n\n"])
 
-    def answer(_: httpx2.Request) -> httpx2.Response:
+    def answer(request: httpx2.Request) -> httpx2.Response:
         headers = {"Content-Type": "text/event-stream"}
+        headers["X-Request-Id"] = request.headers["X-Request-Id"]
         return httpx2.Response(200, headers=headers, content=iter([next(answers)]))
 
     http = httpx2.Client(transport=httpx2.MockTransport(answer))
-    with Client("http://node", "cct_any", http=http) as client:
+    with Client("http://node", "cct_any", http_factory=lambda: http) as client:
         if lasting_s > synchronous.STREAM_HEARD_S:
             assert next(iter(client.events(kind="grant.revoke"))).id == "7/0"
         else:
@@ -341,13 +342,15 @@ def test_a_client_requests_no_data_whose_receipt_it_could_not_check(
     def answer(request: httpx2.Request) -> httpx2.Response:
         methods.add(request.method)
         if kind == "another ledger":
-            return httpx2.Response(200, text=f"concordat/{'0' * 64}\n1\n{'A' * 43}=\nheight 1\n\n")
+            note = f"concordat/{'0' * 64}\n1\n{'A' * 43}=\nheight 1\n\n"
+            headers = {"X-Request-Id": request.headers["X-Request-Id"]}
+            return httpx2.Response(200, text=note, headers=headers)
         problem = {"type": f"urn:concordat:{kind}", "detail": kind, "remedy": "Try again."}
         return httpx2.Response(503, json=problem)
 
     http = httpx2.Client(transport=httpx2.MockTransport(answer))
     with (
-        Client("http://node", "cct_any", genesis=genesis, http=http) as client,
+        Client("http://node", "cct_any", genesis=genesis, http_factory=lambda: http) as client,
         pytest.raises(ConcordatError, match=remedy),
     ):
         client.exchange("00" * 32, purpose=PURPOSE, case="A-1")

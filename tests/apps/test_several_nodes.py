@@ -68,7 +68,7 @@ def test_an_exchange_is_checked_whichever_node_answers(cluster: Cluster, tmp_pat
             *(desk.url, desk.tokens["steward"]),
             genesis=cluster.genesis,
             memory=tmp_path / "seen",
-            http=balancer,
+            http_factory=lambda: balancer,
         ) as app,
         Client(registry.url, registry.tokens["steward"]) as provider,
     ):

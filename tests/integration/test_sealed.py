@@ -120,7 +120,9 @@ def test_an_app_compares_many_pages_of_rows_with_the_receipt(
         genesis.write_bytes(service.node.genesis.to_json())
         transport = httpx2.ASGITransport(app=make_app(service))
         http = httpx2.AsyncClient(transport=transport, timeout=60)
-        async with AsyncClient("http://node", secret, genesis=genesis, http=http) as client:
+        async with AsyncClient(
+            "http://node", secret, genesis=genesis, http_factory=lambda: http
+        ) as client:
             for sealed, changed in product((False, True), (False, True)):
                 if (sealed, changed) == (True, False):
                     await seal(pair)
