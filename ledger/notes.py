@@ -5,9 +5,8 @@
     — <key name> <base64 of (key id ‖ signature)>
 
 The key id is the first 4 bytes of SHA-256(key name ‖ 0x0A ‖ signature type ‖ public key). The types
-used here are 0x01 (Ed25519 over the text), 0x04 (a cosignature with a timestamp) and, by witnesses
-of other ledgers, 0x06 (one with ML-DSA-44). A verifier skips lines of keys that it does not know,
-so every reader chooses the keys that it trusts.
+used here are 0x01 (Ed25519 over the text) and 0x04 (a cosignature with a timestamp). A verifier
+skips lines of keys that it does not know, so every reader chooses the keys that it trusts.
 Source: c2sp.org/signed-note.
 """
 

@@ -30,6 +30,7 @@ from contracts.refusals import visible
 from ledger.checkpoints import origin
 from ledger.errors import LedgerError
 from ledger.genesis import EnrolmentFile, GenesisFile, parse_enrolment_file
+from ledger.notes import ED25519_TYPE, verifier_key
 from ledger.signatures import Signer
 from node.config import Config, load_config, load_guest
 from node.errors import ConfigInvalid, StoreInUse
@@ -49,7 +50,6 @@ from node.shell.identity import (
     signed_record_key,
     use_record_key,
 )
-from node.shell.witness import log_key, witness_keys
 
 if TYPE_CHECKING:
     from node.operator.backup import Backup
@@ -523,11 +523,8 @@ def key(config_path: Path) -> None:
         click.echo(f"{name:22} {value}")
     if config.path(config.node.genesis).is_file():
         genesis = load_genesis(config.path(config.node.genesis))
-        click.echo(f"{'log':22} {log_key(identity, origin(genesis.ledger_id))}")
-    if config.witness.name:
-        settings = config.witness
-        for text in witness_keys(identity, settings.name, ml_dsa_44=settings.post_quantum):
-            click.echo(f"{'as a witness':22} {text}")
+        log_key = verifier_key(origin(genesis.ledger_id), ED25519_TYPE, identity.publication_key)
+        click.echo(f"{'log':22} {log_key}")
 
 
 @main.group("record-key")

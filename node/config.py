@@ -19,8 +19,8 @@ from consensus import Settings
 from consensus.messages import PROTOCOL_VERSION
 from consensus.types import Tick
 from ledger.errors import Malformed
-from ledger.notes import COSIGNATURE_TYPE, ED25519_TYPE
-from ledger.witnesses import ML_DSA_44_TYPE, VerifierKey, parse_verifier_key
+from ledger.notes import COSIGNATURE_TYPE
+from ledger.witnesses import VerifierKey, parse_verifier_key
 from node.errors import ConfigInvalid, did_you_mean
 from node.http.tokens import READERS
 from node.replica.settings import IntakeLimits, QueueLimits, ReplicaSettings
@@ -29,10 +29,6 @@ from node.shell.files import unavailable
 T = TypeVar("T")
 
 _PORT = re.compile(r"[0-9]{1,5}")
-
-LOG_KEY_TYPES = (ED25519_TYPE,)
-WITNESS_KEY_TYPES = (COSIGNATURE_TYPE, ML_DSA_44_TYPE)
-"""Kinds of keys that identify logs and witnesses."""
 
 
 def _setting(default: Any, meaning: str) -> Any:
@@ -132,12 +128,8 @@ class LimitsSection:
 
 @dataclass(frozen=True, slots=True)
 class WitnessSection:
-    """Settings for witnessing other ledgers, and of this ledger's witnesses (C2SP tlog-witness)."""
+    """How this node asks external witnesses to cosign its checkpoints (C2SP tlog-witness)."""
 
-    name: str = _setting(
-        "", "key name of this node as a witness, a URL without scheme; empty: none"
-    )
-    post_quantum: bool = _setting(False, "cosign with ML-DSA-44 beside Ed25519")
     interval_ms: Annotated[int, Meta(ge=1_000)] = _setting(
         60_000, "time between two rounds of asking witnesses"
     )
@@ -189,7 +181,7 @@ class Config:
 
     file: absolute path of the file. It may be a link whose target changes. Paths in the
     configuration are relative to the folder of the file to which it leads.
-    witnessed: verifier keys of other logs by origin. witnesses: those of witnesses by their URL.
+    witnesses: verifier keys of external witnesses, by URL.
     consoles: addresses of other departments' pages, by department.
     guests: folders of the departments that this node hosts, by department. Each has a `node.toml`.
     roles: of people who sign in at the department's provider, by their groups there.
@@ -203,7 +195,6 @@ class Config:
     console: ConsoleSection
     mail: MailSection
     peers: Mapping[str, str]
-    witnessed: Mapping[str, tuple[VerifierKey, ...]]
     witnesses: Mapping[str, tuple[VerifierKey, ...]]
     guests: Mapping[str, str]
     consoles: Mapping[str, str]
@@ -234,7 +225,7 @@ SECTIONS: dict[str, type] = {
     "mail": MailSection,
 }
 
-_TABLES = ("peers", "sources", "witnessed", "witnesses", "guests", "consoles", "roles")
+_TABLES = ("peers", "sources", "witnesses", "guests", "consoles", "roles")
 """Sections whose keys are names."""
 
 
@@ -264,8 +255,7 @@ def load_config(path: Path) -> Config:
     config = Config(
         **sections,
         peers=_peers(path, content.get("peers", {})),
-        witnessed=_keys(path, "witnessed", content.get("witnessed", {}), LOG_KEY_TYPES),
-        witnesses=_keys(path, "witnesses", content.get("witnesses", {}), WITNESS_KEY_TYPES),
+        witnesses=_witnesses(path, content.get("witnesses", {})),
         guests=_string_table(path, "guests", content.get("guests", {})),
         consoles=_consoles(path, content.get("consoles", {})),
         roles=_string_table(path, "roles", content.get("roles", {})),
@@ -482,23 +472,17 @@ def load_guest(host: Config, department: str) -> Config:
     return config
 
 
-def _keys(
-    path: Path, section: str, value: object, types: tuple[int, ...]
-) -> dict[str, tuple[VerifierKey, ...]]:
-    """Return verifier keys by origin or URL. A text has one or several, with spaces between."""
+def _witnesses(path: Path, value: object) -> dict[str, tuple[VerifierKey, ...]]:
+    """Parse `[witnesses]`: space-separated verifier keys by URL. Raises ConfigInvalid."""
     found: dict[str, tuple[VerifierKey, ...]] = {}
-    for name, text in _string_table(path, section, value).items():
+    for name, text in _string_table(path, "witnesses", value).items():
         try:
             keys = tuple(parse_verifier_key(each) for each in text.split())
         except Malformed as error:
-            raise ConfigInvalid(f"{path}: {section}: {error}") from None
-        if not keys or any(key.signature_type not in types for key in keys):
-            raise ConfigInvalid(
-                f"{path}: {section}: {name} has no verifier key of a kind that fits"
-            )
-        if section == "witnessed" and any(key.name != name for key in keys):
-            raise ConfigInvalid(f"{path}: {section}: a key of {name} has another name")
-        if section == "witnesses" and not name.startswith(("https://", "http://")):
-            raise ConfigInvalid(f"{path}: {section}: {name} is no URL")
+            raise ConfigInvalid(f"{path}: witnesses: {error}") from None
+        if not keys or any(key.signature_type != COSIGNATURE_TYPE for key in keys):
+            raise ConfigInvalid(f"{path}: witnesses: {name} needs Ed25519 cosignature keys")
+        if not name.startswith(("https://", "http://")):
+            raise ConfigInvalid(f"{path}: witnesses: {name} is not a URL")
         found[name.rstrip("/")] = keys
     return found

@@ -53,7 +53,6 @@ from node.shell.joining import NOBODY, States, find_giver, open_store_unless
 from node.shell.runtime import CONTINUATION, Node
 from node.shell.store.leveldb import LevelStore
 from node.shell.tallying import Tallies
-from node.shell.witness import Witness
 from node.shell.witnessed import Witnessed
 
 GARBAGE_ALLOCATIONS = 20_000
@@ -277,7 +276,6 @@ def _assemble(node: Node, config: Config) -> Service:
     service = Service(
         node=node,
         health=Health(node),
-        witness=_witness(node, config),
         witnessed=Witnessed(node, config.witnesses),
         tallies=Tallies(node) if config.console.enabled else None,
         **_parts(node, config, node.identity),
@@ -286,7 +284,7 @@ def _assemble(node: Node, config: Config) -> Service:
     for name in config.guests:
         own = load_guest(config, name)
         parts = _parts(node, own, load_identity(own.path(own.node.keys)))
-        guests.append(replace(service, folder=own, witness=None, **parts))
+        guests.append(replace(service, folder=own, **parts))
     return replace(service, guests=tuple(guests))
 
 
@@ -338,19 +336,6 @@ def _parts(node: Node, config: Config, identity: Identity) -> dict[str, Any]:
         "asking": PersonsQuestions(node=node, author=author, vault=vault, showing=provider.showing),
         "signed_in": set(),
     }
-
-
-def _witness(node: Node, config: Config) -> Witness | None:
-    if not config.witness.name:
-        return None
-    return Witness(
-        node.identity,
-        name=config.witness.name,
-        ml_dsa_44=config.witness.post_quantum,
-        logs=config.witnessed,
-        folder=config.path(config.node.keys) / "witnessed",
-        now_ms=node.clock.now_ms,
-    )
 
 
 def listen(address: str) -> socket.socket:

@@ -30,7 +30,6 @@ from node.http import (
     tallies,
     tracker,
     transparency,
-    witness,
 )
 from node.http.access import Anybody
 from node.http.description import PROBLEMS, describe
@@ -113,7 +112,6 @@ def make_routes(service: Service) -> FastAPI:
         app.include_router(part.router, prefix="/v1", responses=PROBLEMS)
     app.include_router(tracker.router, responses=PROBLEMS)
     app.include_router(transparency.tlog_router, responses=PROBLEMS)
-    app.include_router(witness.router, responses=PROBLEMS)
     app.include_router(harvest.router, responses=PROBLEMS)
     app.include_router(_description(app), prefix="/v1")
     app.add_exception_handler(Problem, answer_problem)

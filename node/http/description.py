@@ -88,7 +88,7 @@ PROBLEMS: dict[int | str, Schema] = {
 }
 """Error answers that any route may give."""
 
-OPEN = ("/healthz", "/readyz", "/add-checkpoint")
+OPEN = ("/healthz", "/readyz")
 """Routes that need no token."""
 
 QUESTION = "/v1/audit/{question}"

@@ -298,7 +298,7 @@ NEWER = re.compile(r"/v1/(exchanges/[^/]+/rows|records/[0-9a-f]{64}(/receipt)?|l
 """Routes among them that such a node answers, as far as its blocks reach. Apps need them to get
 and check what they have just asked for."""
 
-OPEN = ("/healthz", "/readyz", "/add-checkpoint")
+OPEN = ("/healthz", "/readyz")
 """Routes that need no token."""
 
 CATALOGUE = "/catalogue"

@@ -94,21 +94,6 @@ PROBLEMS: dict[str, Kind] = {
         "Correct what is named.",
     ),
     "body-too-large": Kind(413, "The body is larger than this node takes.", "Send less at once."),
-    "checkpoint-malformed": Kind(
-        400,
-        "The request does not follow the witness protocol, or its old size is too large.",
-        "See c2sp.org/tlog-witness: old size, proof, an empty line, the signed checkpoint.",
-    ),
-    "checkpoint-unsigned": Kind(
-        403,
-        "No key that this witness knows for the log signed the checkpoint.",
-        "Ask the witness's operator to configure the log's key.",
-    ),
-    "checkpoint-inconsistent": Kind(
-        422,
-        "The proof does not show that the checkpoint continues the last one that was signed here.",
-        "Send a proof from the size that the answer 409 names.",
-    ),
     "malformed-request": Kind(
         400,
         "The node cannot read this as an HTTP request.",

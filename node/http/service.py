@@ -22,7 +22,6 @@ from node.operator.health import Health
 from node.shell.identity import Author
 from node.shell.runtime import Node
 from node.shell.tallying import Rested, Tallies
-from node.shell.witness import Witness
 from node.shell.witnessed import Witnessed
 
 
@@ -31,7 +30,7 @@ class Service:
     """The parts of a node that serve one department, joined in `node.server`.
 
     The departments that a node hosts share its `node`, `health`, `witnessed`, `index`, `tallies`
-    and `reloading`. All else is their own. witness: None for a guest, or if this node is none.
+    and `reloading`. All else is their own.
     guests: the departments that the node hosts; none for a guest. folder: the configuration in a
     guest's folder, as it was loaded last; None for the department that runs the node. reloading:
     held while the node reloads its files. tallies: None if the node does not count. signed_in: who
@@ -55,7 +54,6 @@ class Service:
     indexing: Indexing
     portals: Portals
     asking: PersonsQuestions
-    witness: Witness | None
     witnessed: Witnessed
     tallies: Tallies | None = None
     index: Index = field(default_factory=Index)

@@ -36,7 +36,7 @@ LAST_S = 5.0
 """Limit of the seconds that a stopping node takes to note sign-ins. Tokens and settings can wait
 for the next start."""
 
-TABLES = ("peers", "witnessed", "witnesses", "guests", "roles")
+TABLES = ("peers", "witnesses", "guests", "roles")
 """Sections of the configuration that are noted as a whole."""
 
 NOTED_FILE = "noted.json"

@@ -107,19 +107,6 @@ class Identity:
         """Sign with the publication key."""
         return self._signers["publication"].sign(message)
 
-    @property
-    def witness_key(self) -> bytes:
-        """The public key with which this node witnesses other ledgers."""
-        return self._signers["witness"].public_key
-
-    def sign_witness(self, message: bytes) -> bytes:
-        """Sign with the witness key."""
-        return self._signers["witness"].sign(message)
-
-    def post_quantum_witness_seed(self) -> bytes:
-        """Return the seed of the ML-DSA-44 key (FIPS 204) for witnessing, 32 bytes."""
-        return hmac.new(self._seeds["witness"], b"ml-dsa-44", sha256).digest()
-
     def sign_all(self, message: bytes) -> tuple[bytes, ...]:
         """Sign with every key, in the order of `Department.keys()` for one node."""
         order = ("record", "checkpoint", "proposal", "tls", "publication", "witness")

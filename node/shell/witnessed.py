@@ -13,26 +13,17 @@ from dataclasses import dataclass
 
 import httpx2
 import structlog
-from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PublicKey
 
 from ledger.checkpoints import Certificate, origin
 from ledger.errors import Malformed
 from ledger.notes import ED25519_TYPE, Note, NoteSignature, key_id
-from ledger.signatures import verify
 from ledger.tree import consistency_proof
 from ledger.types import TreeSize
 from ledger.witnesses import (
-    ML_DSA_44_TYPE,
-    SIGNATURE_BYTES,
     AddCheckpoint,
-    LogCheckpoint,
     VerifierKey,
-    cosigned_message,
-    cosigned_text,
+    is_valid_cosignature,
     parse_cosignatures,
-    parse_log_checkpoint,
-    timestamp_of,
 )
 from node.shell.runtime import Node
 from node.shell.store.leveldb import stored_nodes
@@ -179,30 +170,11 @@ def _size(body: bytes) -> int:
 
 def _good_lines(body: bytes, note: Note, keys: Sequence[VerifierKey]) -> tuple[NoteSignature, ...]:
     """Return the lines that one of the keys made. Raises Malformed if there is none."""
-    checkpoint = parse_log_checkpoint(note.text)
     good = tuple(
         line
         for line in parse_cosignatures(body)
-        if any(known.made(line) and holds(line, note.text, checkpoint, known) for known in keys)
+        if any(is_valid_cosignature(line, note.text, key) for key in keys)
     )
     if not good:
         raise Malformed("answer", "no cosignature by a key that is configured for it")
     return good
-
-
-def holds(line: NoteSignature, text: bytes, checkpoint: LogCheckpoint, known: VerifierKey) -> bool:
-    """Return True if a cosignature is the key's on this checkpoint."""
-    if len(line.signature) != SIGNATURE_BYTES[known.signature_type]:
-        return False
-    timestamp_s, signature = timestamp_of(line), line.signature[8:]
-    if timestamp_s >= 2**63:
-        return False
-    if known.signature_type != ML_DSA_44_TYPE:
-        message = cosigned_text(text, timestamp_s=timestamp_s)
-        return verify(known.public_key, message, signature)
-    message = cosigned_message(known.name, checkpoint, timestamp_s=timestamp_s)
-    try:
-        MLDSA44PublicKey.from_public_bytes(known.public_key).verify(signature, message)
-    except (InvalidSignature, UnsupportedAlgorithm, ValueError):
-        return False
-    return True

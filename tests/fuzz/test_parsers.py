@@ -47,7 +47,6 @@ CONSORTIUM = Consortium()
 RECORD = dataset(CONSORTIUM, "health", "table")
 REQUEST = grant_request(CONSORTIUM, "housing", "health", "table")
 ZERO = bytes(32)
-CHECKPOINT = b"log.example\n2\n" + b64encode(ZERO) + b"\n"
 SIGNATURES = b"\n\xe2\x80\x94 w " + b64encode(bytes(76)) + b"\n"
 
 SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
@@ -65,11 +64,6 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
     "certificate": (checkpoints.parse_certificate, b""),
     "note": (notes.parse_note, b"text\n\n\xe2\x80\x94 name AAAAAAAA\n"),
     "checkpoint": (checkpoints.parse_checkpoint, b"concordat/00\n1\nAA==\nheight 1\n"),
-    "log checkpoint": (witnesses.parse_log_checkpoint, CHECKPOINT),
-    "witness request": (
-        witnesses.parse_add_checkpoint,
-        b"old 1\n" + b64encode(ZERO) + b"\n\n" + CHECKPOINT + SIGNATURES,
-    ),
     "witness answer": (witnesses.parse_cosignatures, SIGNATURES.strip() + b"\n"),
     "verifier key": (
         lambda data: witnesses.parse_verifier_key(data.decode("latin-1")),

@@ -2,8 +2,7 @@
 
 A module may import the product only within a fixture or a test, to have something to judge. The
 checking code, and everything at the top of a module, knows the standard library, `msgpack` and
-`cryptography` alone. `test_witness.py` is not a checker of ledgers but a log and a client of ours;
-it has to import the witness that it talks to.
+`cryptography` alone.
 """
 
 import ast
@@ -64,7 +63,7 @@ def test_importing_a_checker_loads_nothing_of_ours(name: str) -> None:
 
 def test_every_checker_is_among_those_looked_at() -> None:
     found = {path.name for path in HERE.glob("test_*.py")}
-    assert found == {*CHECKERS, "test_witness.py", Path(__file__).name}
+    assert found == {*CHECKERS, Path(__file__).name}
 
 
 @pytest.mark.parametrize("name", CHECKERS)

@@ -140,7 +140,7 @@ def test_every_answer_has_headers_that_keep_browsers_from_harm(
         assert answer.headers["Cache-Control"] == "no-store"
 
 
-@pytest.mark.parametrize("path", ["/add-checkpoint", "/v1/grants", "/v1/bulk/receipts"])
+@pytest.mark.parametrize("path", ["/v1/grants", "/v1/bulk/receipts"])
 def test_a_body_that_breaks_off_leaves_nothing_in_the_log(node: Department, path: str) -> None:
     log = node.folder / "node.log"
     before = log.read_text()

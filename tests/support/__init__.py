@@ -1,0 +1,1 @@
+"""Shared fixtures, builders and test doubles."""
