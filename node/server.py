@@ -124,7 +124,7 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
     finally:
-        if node.failed is None or not node.failed.done():
+        if not node.failed.done():
             sides = [(each.provider.stop(), each.consumer.stop()) for each in service.departments]
             giving_up = asyncio.get_running_loop().call_later(STOP_S, node.events.stop)
             await asyncio.gather(*chain.from_iterable(sides), return_exceptions=True)
@@ -227,7 +227,6 @@ async def _serve(
                 listener.listen()  # the server accepts in its first turn, and apps may be faster
                 ready(service)
             failed = service.node.failed
-            assert failed is not None
             looking = asyncio.create_task(find_giver(service.node, tried=giver is not None))
             stopping = asyncio.create_task(stop.wait())
             ends = (failed, looking, serving, stopping)

@@ -1,6 +1,6 @@
 """The metrics of one node in Prometheus' format. `docker/monitoring` has alerts and a dashboard.
 
-Counters and latencies are in `node.shell.runtime`. The other values are read here for each answer.
+Counters and latencies are in `node.runtime.metrics`. Other values are read here at each scrape.
 Their number grows with members, datasets and tokens, and never with the ledger.
 """
 

@@ -16,10 +16,10 @@ from node.config import load_config
 from node.errors import InternalFault
 from node.http.service import Service
 from node.replica import ports
+from node.runtime.driver import ReplicaDriver
 from node.server import running
 from node.shell.identity import Draft
 from node.shell.logs import LINES_A_MINUTE
-from node.shell.runtime import Node
 from node.shell.store import leveldb
 
 RECORDS = 30
@@ -57,13 +57,13 @@ def test_all_inputs_until_a_due_turn_share_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     turns: list[bool] = []
-    take_turn: Callable[[Node], None] = Node._take_turn
+    take_turn: Callable[[ReplicaDriver], None] = ReplicaDriver._step
 
-    def watched(node: Node) -> None:
-        turns.append(node.replica._held)
-        take_turn(node)
+    def watched(driver: ReplicaDriver) -> None:
+        turns.append(driver._replica._held)
+        take_turn(driver)
 
-    monkeypatch.setattr(Node, "_take_turn", watched)
+    monkeypatch.setattr(ReplicaDriver, "_step", watched)
     monkeypatch.setattr(leveldb, "QUICK_S", 60.0)  # whatever the disk, small writes on the loop
     node_loop.run(_write_on_three_nodes(tmp_path))
     assert len(turns) > 3 * RECORDS and all(turns)
@@ -72,7 +72,6 @@ def test_all_inputs_until_a_due_turn_share_it(
 async def _fault(folder: Path, give: Callable[[Service], Awaitable[object]]) -> None:
     async with a_node(folder) as service:
         await give(service)
-        assert service.node.failed is not None
         async with asyncio.timeout(20):
             error = await service.node.failed
         assert isinstance(error, InternalFault)
@@ -102,9 +101,9 @@ def test_a_member_cannot_fill_the_log(tmp_path: Path) -> None:
     async def flood() -> None:
         async with a_node(tmp_path) as service:
             for _ in range(1_000):
-                service.node._message(b"a" * 32, b"no message")
-                service.node._connected(b"a" * 32, 1)
-            service.node._message(b"b" * 32, b"no message")
+                service.node._transport.on_message(b"a" * 32, b"no message")
+                service.node._transport.on_connected(b"a" * 32, 1)
+            service.node._transport.on_message(b"b" * 32, b"no message")
 
     with capture_logs() as lines:
         node_loop.run(flood())

@@ -30,7 +30,7 @@ from node.config import HttpSection
 from node.http.app import make_app
 from node.http.service import Service
 from node.http.tokens import Tokens
-from node.shell.runtime import Measures
+from node.runtime.metrics import Metrics
 
 
 class Snapshot(Branch):
@@ -60,7 +60,7 @@ def node_with(branch: Branch, folder: Path) -> Iterator[tuple[str, str]]:
         clock=SimpleNamespace(now_ms=lambda: 0),
         events=SimpleNamespace(height=0, certified_height=0),
         config=SimpleNamespace(http=HttpSection()),
-        measures=Measures(),
+        measures=Metrics(),
         replica=SimpleNamespace(blocks_missing=0),
     )
     author = SimpleNamespace(department="health")

@@ -17,8 +17,8 @@ from ledger.types import Height, LeafIndex
 from node.exchange.bulk import Bulk
 from node.exchange.items import ACTOR
 from node.exchange.journal import Journal
+from node.runtime.notifier import Notifier
 from node.shell.identity import Author, Draft, create_identity
-from node.shell.runtime import Events
 
 ZERO = bytes(32)
 
@@ -70,7 +70,7 @@ def test_exchanges_are_noted_once_their_block_is_certified(tmp_path: Path, autho
         return set(journal.known("r", [exchange(height) for height in range(1, 5)]))
 
     async def scene() -> None:
-        events, asked = Events(height=4, certified_height=2), asyncio.Event()
+        events, asked = Notifier(height=4, certified_height=2), asyncio.Event()
         committed = 2
 
         async def read_barrier(*, timeout_s: float) -> int:
@@ -100,7 +100,7 @@ def test_receipts_are_found_at_once_and_indexed_once_their_block_is_certified(
     ledger, journal = Ledger(), Journal(tmp_path / "bulk")
     for height in range(1, 4):
         ledger.add(author, height, "sidecar")
-    events = Events(height=3, certified_height=1)
+    events = Notifier(height=3, certified_height=1)
     node: Any = SimpleNamespace(store=ledger, events=events)
     bulk = Bulk(node=node, author=author, journal=journal, side="a")
     for certified in (1, 3):

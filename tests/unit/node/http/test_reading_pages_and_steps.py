@@ -21,7 +21,7 @@ from node.http.models import AskedExchange
 from node.http.reading import PAGE_ROWS_MAX, page
 from node.http.streams import HEARTBEAT, STEP_LEAVES, EventStep, Position, read_step
 from node.http.tokens import Token, Tokens
-from node.shell.runtime import Events
+from node.runtime.notifier import Notifier
 from node.shell.store.leveldb import StateView
 
 SERVICE = MagicMock()
@@ -193,7 +193,7 @@ def test_a_stream_ends_once_its_token_counts_no_more(
     tokens, clock = Tokens(tmp_path / "tokens.json"), MagicMock()
     token = tokens.find(tokens.add(name="desk", role="auditor", expires_at_ms=5))
     clock.now_ms.return_value = 4
-    events = Events(height=9, certified_height=9 if flows else 0)
+    events = Notifier(height=9, certified_height=9 if flows else 0)
     service: Any = SimpleNamespace(node=SimpleNamespace(clock=clock, events=events), tokens=tokens)
     steps: Any = SimpleNamespace(read=AsyncMock(return_value=EventStep("text", Position(1, 0))))
 

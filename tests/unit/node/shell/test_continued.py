@@ -16,8 +16,8 @@ from ledger.checkpoints import Certificate, Checkpoint, Cosignature
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from node.peers.rpc import PeerUnavailable
+from node.runtime.transport import ReplicaTransport
 from node.shell import continued
-from node.shell.runtime import Node
 
 
 def test_a_genesis_file_that_never_ends_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,8 +73,11 @@ def test_only_a_genesis_that_known_departments_signed_is_checked_and_in_a_thread
 
 
 def test_a_peer_that_has_moved_to_this_ledger_is_not_asked_for_another() -> None:
-    node = MagicMock(spec=Node, continued_by=set(), _input=MagicMock(), watch=MagicMock())
-    Node._problem(node, "ledger-continued", "another one", b"peer")
-    assert node.continued_by == {b"peer"}
-    Node._connected(node, b"peer", 2)
-    assert not node.continued_by
+    async def scenario() -> None:
+        transport = ReplicaTransport(MagicMock(), MagicMock(), MagicMock(), list_peers=list)
+        transport.on_problem("ledger-continued", "another one", b"peer")
+        assert transport.continued_by == {b"peer"}
+        transport.on_connected(b"peer", 2)
+        assert not transport.continued_by
+
+    asyncio.run(scenario())

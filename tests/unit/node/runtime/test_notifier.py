@@ -1,4 +1,4 @@
-"""Who waits for a record, and leaves in the very moment in which it is settled."""
+"""`node.runtime.notifier`: a waiter that is cancelled just as its record settles."""
 
 import asyncio
 from collections.abc import Callable
@@ -7,15 +7,15 @@ from functools import partial
 import pytest
 
 from node.replica.ports import Accepted
-from node.shell.runtime import Events
+from node.runtime.notifier import Notifier
 
 RECORD_ID = b"r" * 32
 
 Wait = asyncio.Task[object]
 
 
-async def _leaves_as_it_is_settled(leave: Callable[[Events, Wait], object]) -> object:
-    events = Events(height=0, certified_height=0)
+async def _leaves_as_it_is_settled(leave: Callable[[Notifier, Wait], object]) -> object:
+    events = Notifier(height=0, certified_height=0)
     waiting: Wait = asyncio.create_task(events.outcomes([RECORD_ID], certified=True, timeout_s=60))
     await asyncio.sleep(0)
     leave(events, waiting)
@@ -28,7 +28,7 @@ async def _leaves_as_it_is_settled(leave: Callable[[Events, Wait], object]) -> o
     "leave", [lambda _, waiting: waiting.cancel(), lambda events, _: events.stop()]
 )
 def test_a_record_is_settled_although_who_waited_has_just_left(
-    leave: Callable[[Events, Wait], object],
+    leave: Callable[[Notifier, Wait], object],
 ) -> None:
     outcome = asyncio.run(_leaves_as_it_is_settled(leave))
     assert isinstance(outcome, asyncio.CancelledError) or outcome == [None]
@@ -38,7 +38,7 @@ def test_who_waits_for_a_certificate_says_so() -> None:
     async def waits() -> None:
         for certified in (False, True):
             asked: list[bool] = []
-            events = Events(height=1, certified_height=0, on_wait=partial(asked.append, True))
+            events = Notifier(height=1, certified_height=0, on_wait=partial(asked.append, True))
             heights = events.heights(1, certified=certified)
             waiting = asyncio.ensure_future(anext(heights, None))
             await asyncio.sleep(0)

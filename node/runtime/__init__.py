@@ -1,0 +1,13 @@
+"""Runs the deterministic replica on an event loop, with a real store, network and clock.
+
+Start with `Node`, the facade that the rest of the server uses. It is composed of:
+
+- `driver`: feeds inputs to the replica, one step per loop iteration, and handles fatal errors.
+- `ticker`: converts elapsed time into Raft ticks.
+- `effects`: executes the effects that a step produces.
+- `store_writer`: writes the replica's batches durably.
+- `transport`: carries the replica's messages to and from peers.
+- `key_guard`: disables the signing keys after a rollback or retirement.
+- `notifier`: lets coroutines wait for record outcomes, block heights and read barriers.
+- `metrics`: Prometheus counters and histograms.
+"""

@@ -1,0 +1,159 @@
+"""Feeds inputs and ticks to the replica, and stops the node after a fatal error."""
+
+import asyncio
+from collections.abc import Callable
+
+import structlog
+
+from consensus.types import LogBroken
+from ledger.errors import LedgerError
+from node.errors import InternalFault
+from node.replica.errors import NodeError, StoreCorrupt
+from node.replica.replica import Replica
+from node.runtime.ticker import Ticker
+
+CLOCK_CHECK_TICKS = 20
+"""Ticks between two comparisons of the clocks of this node, its peers and the ledger."""
+
+log = structlog.get_logger("concordat")
+
+
+class ReplicaDriver:
+    """Batches all inputs of one event loop iteration into one step of the replica.
+
+    Invariant: the replica is held while a step is scheduled, so all inputs share that step.
+
+    Args:
+        tick_ms: Duration of a Raft tick.
+        run_effects: Executes the replica's effects at the end of each step.
+        check_clocks: Called every `CLOCK_CHECK_TICKS` ticks.
+        must_abdicate: Polled at each wake-up. If true, a leader steps down at once.
+        must_hand_over: Polled at each wake-up. If true, a leader transfers leadership.
+
+    Attributes:
+        failed: Resolves to the fatal error, if one occurs. Later inputs are dropped.
+        step_scheduled: True between the first input of an iteration and its step.
+        stopped: True after `stop`. Later inputs are dropped.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        *,
+        tick_ms: int,
+        run_effects: Callable[[], None],
+        check_clocks: Callable[[], None],
+        must_abdicate: Callable[[], bool],
+        must_hand_over: Callable[[], bool],
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.failed: asyncio.Future[NodeError] = self._loop.create_future()
+        self.step_scheduled = False
+        self.stopped = False
+        self._replica = replica
+        self._tick_s = tick_ms / 1000
+        self._run_effects = run_effects
+        self._check_clocks = check_clocks
+        self._must_abdicate = must_abdicate
+        self._must_hand_over = must_hand_over
+        self._ticker = Ticker(self._loop, period_s=self._tick_s, on_timer=self._on_timer)
+        self._ticks = 0
+
+    def start(self) -> None:
+        """Start ticking."""
+        self._ticker.start(idle_ticks=self._replica.rest_ticks)
+
+    def stop(self) -> None:
+        """Stop ticking and accepting inputs."""
+        self.stopped = True
+        self._ticker.cancel()
+
+    def feed(self, deliver: Callable[[], None]) -> None:
+        """Call `deliver`, which passes an input to the replica, and schedule a step.
+
+        Any exception is fatal, because it may have left the replica in an inconsistent state.
+        """
+        if self.stopped or self.failed.done():
+            return
+        self.schedule_step()
+        try:
+            deliver()
+        except Exception as error:  # noqa: BLE001 - see the docstring
+            self.fail(error)
+
+    def schedule_step(self) -> None:
+        """Schedule one step for all inputs of this loop iteration."""
+        if not self.step_scheduled:
+            self.step_scheduled = True
+            self._replica.hold()
+            self._loop.call_soon(self._step)
+            if self._ticker.idle:
+                self._feed_ticks()
+
+    def certify_at_once(self) -> None:
+        """Make the replica certify each block immediately for a while."""
+        if self._ticker.idle or not self._replica.certifies_at_once:  # idle ticks arrive late
+            self.feed(self._replica.certify_at_once)
+
+    async def hand_over(self, *, ticks_max: int) -> None:
+        """Transfer leadership to another voter, waiting for at most `ticks_max` ticks."""
+        if not self._ticker.started or self.failed.done():
+            return
+        for _ in range(ticks_max):
+            self.feed(self._replica.hand_over)
+            if not self._replica.leads:
+                break
+            await asyncio.sleep(self._tick_s)
+        await asyncio.sleep(0)
+
+    def fail(self, error: BaseException) -> None:
+        """Log a fatal error and resolve `failed` with it. Only the first error counts."""
+        if self.failed.done():
+            return
+        match error:
+            case NodeError():
+                cause = error
+            case LogBroken() | LedgerError():
+                cause = StoreCorrupt(str(error))
+            case _:
+                cause = InternalFault(f"{type(error).__name__}: {error}")
+                log.error("a fault within the node", exc_info=error)
+        log.error("the node stops", error=str(cause), remedy=cause.remedy)
+        self.failed.set_result(cause)
+
+    def _step(self) -> None:
+        self.step_scheduled = False
+        if self.stopped or self.failed.done():
+            return
+        try:
+            self._replica.release()
+            self._run_effects()
+            if self._ticker.idle:
+                self._ticker.schedule(idle_ticks=self._replica.rest_ticks)
+            if self._replica.has_more:
+                self.schedule_step()
+        except Exception as error:  # noqa: BLE001 - the replica's state may be inconsistent
+            self.fail(error)
+
+    def _on_timer(self) -> None:
+        """Deliver the elapsed ticks, and step immediately unless a step is already scheduled."""
+        if self._must_abdicate():
+            self.feed(self._replica.abdicate)
+        already_scheduled = self.step_scheduled
+        if not already_scheduled:
+            self.step_scheduled = True
+            self._replica.hold()
+        self._feed_ticks()
+        if self._must_hand_over():
+            self.feed(self._replica.hand_over)
+        if not already_scheduled:
+            self._ticker.idle = False
+            self._step()
+        self._ticker.schedule(idle_ticks=self._replica.rest_ticks)
+
+    def _feed_ticks(self) -> None:
+        for _ in range(self._ticker.take_elapsed(idle_ticks=self._replica.rest_ticks)):
+            self.feed(self._replica.tick)
+            self._ticks += 1
+            if self._ticks % CLOCK_CHECK_TICKS == 0:
+                self._check_clocks()

@@ -1,0 +1,108 @@
+"""Executes the replica's effects: messages, writes, signature checks and notifications."""
+
+from functools import partial
+
+from node.replica import ports
+from node.replica.replica import Replica
+from node.runtime.driver import ReplicaDriver
+from node.runtime.key_guard import KeyGuard
+from node.runtime.notifier import Notifier
+from node.runtime.store_writer import StoreWriter
+from node.runtime.transport import ReplicaTransport
+from node.shell.checking import Checker, Results
+from node.shell.watching import Alarms
+
+
+class EffectExecutor:
+    """Dispatches each effect, and feeds the results of writes and signature checks back.
+
+    The replica emits an effect that depends on a batch only after that batch is reported durable.
+    A failed write is fatal, because the contents of the disk are then unknown (R42).
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        driver: ReplicaDriver,
+        *,
+        transport: ReplicaTransport,
+        writer: StoreWriter,
+        notifier: Notifier,
+        alarms: Alarms,
+        keys: KeyGuard,
+    ) -> None:
+        self._replica = replica
+        self._driver = driver
+        self._transport = transport
+        self._writer = writer
+        self._notifier = notifier
+        self._alarms = alarms
+        self._keys = keys
+        self._checker = Checker(self._on_verified, failed=driver.fail)
+        self._checks_deferred = False
+
+    def start(self) -> None:
+        """Start the writer thread."""
+        self._writer.start(on_durable=self._on_durable, on_error=self._driver.fail)
+
+    async def close(self) -> None:
+        """Wait for the write in progress, and drop pending signature checks."""
+        await self._writer.close()
+        self._checker.close()
+
+    def run(self) -> None:
+        """Execute the pending effects, and those that follow from them.
+
+        Messages and the write go first, because peers and clients wait for them. After a
+        synchronous write, signature checks are deferred to the next step, but never twice in a row.
+        """
+        while True:
+            for effect in self._replica.effects():
+                self._execute(effect)
+            self._transport.flush()
+            if self._writer.flush() and not self._checks_deferred:
+                self._checks_deferred = self._checker.is_asked
+                return
+            self._checks_deferred = False
+            results = self._checker.begin()
+            if self._driver.step_scheduled or not results:
+                self._deliver(results)
+                return
+            self._replica.hold()
+            self._deliver(results)
+            self._replica.release()
+
+    def _execute(self, effect: ports.Effect) -> None:
+        match effect:
+            case ports.Send():
+                self._transport.send(effect)
+            case ports.Persist():
+                self._writer.stage(effect.batch)
+            case ports.Verify():
+                self._checker.ask(effect)
+            case ports.Settled():
+                self._notifier.settled(effect.record_id, effect.outcome)
+            case ports.Executed():
+                self._notifier.executed(effect.last)
+                if self._replica.chain.requested_height >= effect.first:
+                    self._notifier.requested(effect.first, effect.last)
+            case ports.Certified():
+                self._notifier.certified(effect.height)
+            case ports.BarrierReady():
+                self._notifier.barrier_ready(effect.token, effect.height)
+            case ports.Alarm():
+                self._alarms.happened(effect)
+            case ports.MembersChanged():
+                self._transport.on_members_changed()
+            case ports.KeySpent():
+                self._keys.disable(effect.standing, effect.detail)
+
+    def _on_durable(self, batch_number: int) -> None:
+        self._driver.feed(partial(self._replica.persisted, batch_number))
+
+    def _on_verified(self, results: Results) -> None:
+        self._driver.feed(partial(self._deliver, results))
+
+    def _deliver(self, results: Results) -> None:
+        for request, valid in results:
+            self._replica.verified(request, valid)

@@ -1,0 +1,66 @@
+"""Keeps a node from signing with keys that are retired, or whose store was rolled back."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from node.errors import StoreBehind
+from node.replica.standing import Standing
+from node.shell.identity import Identity, destroy_keys, load_identity, mark_spent, read_spent
+from node.shell.store.leveldb import LevelStore, WatermarkFile, check_store
+
+DISABLING_STATUSES = tuple(status.value for status in Standing if status.spends_key)
+
+
+class KeyGuard:
+    """Loads a node's keys and records, in a marker file beside them, when they are disabled.
+
+    Attributes:
+        reason: Why the keys are disabled, for operators. Empty while they are usable.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self.reason = ""
+        self._folder = folder
+
+    def load_identity(self) -> Identity:
+        """Load the keys.
+
+        Raises:
+            NodeError: The keys are missing or unreadable.
+        """
+        try:
+            return load_identity(self._folder)
+        finally:
+            marker = read_spent(self._folder)
+            if marker is not None and marker[0] == Standing.RETIRED.value:
+                with suppress(OSError):  # the node may have been killed before destroying them
+                    destroy_keys(self._folder)
+
+    def check(self, store: LevelStore, watermark: WatermarkFile) -> str | None:
+        """Disable the keys if the store is behind its watermark.
+
+        Returns:
+            The status in the marker file, or None if the keys are usable.
+        """
+        marker = read_spent(self._folder)
+        if marker is not None:
+            status, self.reason = marker
+            return status
+        try:
+            check_store(watermark.read(), store)
+        except StoreBehind as error:
+            self.disable(Standing.BEHIND.value, str(error))
+            return Standing.BEHIND.value
+        return None
+
+    def disable(self, status: str, reason: str) -> None:
+        """Write the marker file, and destroy the keys if the node is retired."""
+        self.reason = reason
+        mark_spent(self._folder, standing=status, detail=reason)
+        if status == Standing.RETIRED.value:
+            destroy_keys(self._folder)
+
+
+def replica_status(marker_status: str) -> Standing:
+    """Convert the status in a marker file. An unknown status counts as a rollback."""
+    return Standing(marker_status) if marker_status in DISABLING_STATUSES else Standing.BEHIND

@@ -1,0 +1,121 @@
+"""Carries the replica's messages to and from the peer network."""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+import structlog
+
+from ledger.codec import encode
+from ledger.errors import Malformed
+from node.peers import Peer, PeerNetwork
+from node.replica.messages import PEER_MESSAGE, stale_kind
+from node.replica.ports import Send
+from node.replica.replica import Replica
+from node.runtime.driver import ReplicaDriver
+from node.shell.logs import LineLimit
+from node.shell.watching import Watch
+
+log = structlog.get_logger("concordat")
+
+
+class ReplicaTransport:
+    """Encodes outgoing messages, and turns network events into inputs of the replica.
+
+    Args:
+        list_peers: Returns the other members with their current addresses.
+
+    Attributes:
+        network: None until `start` is called.
+        continued_by: Ids of the peers that claim to run a successor of this ledger.
+    """
+
+    def __init__(
+        self,
+        replica: Replica,
+        driver: ReplicaDriver,
+        monitor: Watch,
+        *,
+        list_peers: Callable[[], list[Peer]],
+    ) -> None:
+        self.network: PeerNetwork | None = None
+        self.continued_by: set[bytes] = set()
+        self._replica = replica
+        self._driver = driver
+        self._monitor = monitor
+        self._list_peers = list_peers
+        self._log_limiter = LineLimit()
+        self._last_encoded: tuple[object, bytes] = (None, b"")
+        self._messages_unsent = 0
+
+    @property
+    def messages_dropped(self) -> int:
+        """Number of messages that could not be queued or were superseded by newer ones."""
+        return self._messages_unsent + (0 if self.network is None else self.network.superseded)
+
+    async def start(self, network: PeerNetwork) -> None:
+        """Start a network whose callbacks are this object's `on_*` methods.
+
+        Raises:
+            Unavailable: The peer port is in use.
+        """
+        self.network = network
+        await network.start()
+
+    async def stop(self) -> None:
+        """Close all connections."""
+        if self.network is not None:
+            await self.network.stop()
+
+    def send(self, effect: Send) -> None:
+        """Queue a message until `flush`. A broadcast is encoded only once."""
+        assert self.network is not None, "the transport has been started"
+        message = effect.message
+        if self._last_encoded[0] is not message:
+            self._last_encoded = (message, encode(message))
+        kind, can_wait = stale_kind(message), self._replica.can_wait(effect)
+        if not self.network.queue(effect.peer, self._last_encoded[1], kind, can_wait=can_wait):
+            self._messages_unsent += 1
+
+    def flush(self) -> None:
+        """Write the queued messages to their connections."""
+        assert self.network is not None, "the transport has been started"
+        self.network.write_out()
+
+    def update_peers(self) -> None:
+        """Apply a change of the members or of their configured addresses."""
+        assert self.network is not None, "the transport has been started"
+        self.network.update(self._list_peers())
+
+    def on_members_changed(self) -> None:
+        """Connect to new members, and forget former ones."""
+        self.update_peers()
+        self._monitor.members_changed(set(self._replica.members))
+
+    def on_message(self, sender: bytes, payload: bytes) -> None:
+        """Pass a peer's message to the replica. A malformed one is logged and dropped."""
+        try:
+            message = PEER_MESSAGE.decode(payload)
+        except Malformed as error:
+            self.on_problem("malformed", str(error), sender)
+            return
+        self._driver.feed(partial(self._replica.receive, sender, message))
+
+    def on_connected(self, peer: bytes, version: int) -> None:
+        """Tell the replica that a peer has connected with the given protocol version."""
+        self.continued_by.discard(peer)  # the handshake shows that it runs this ledger
+        self._log(peer, log.info, "peer connected", version=version)
+        self._monitor.reached(peer)
+        self._driver.feed(partial(self._replica.connected, peer, version))
+
+    def on_problem(self, code: str, detail: str, peer: bytes) -> None:
+        """Log a failed handshake or a protocol violation."""
+        if code == "ledger-continued":
+            self.continued_by.add(peer)
+        self._log(peer, log.warning, "peer problem", code=code, detail=detail)
+
+    def _log(self, peer: bytes, write: Callable[..., None], event: str, **details: object) -> None:
+        """Log with a per-peer rate limit, so that no peer can flood the log."""
+        suppressed = self._log_limiter.left_out(peer, now_s=asyncio.get_running_loop().time())
+        if suppressed is not None:
+            write(event, peer=peer.hex()[:16], lines_left_out=suppressed, **details)

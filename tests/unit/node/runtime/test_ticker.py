@@ -1,0 +1,29 @@
+"""`node.runtime.ticker`: elapsed time becomes ticks, in batches while the replica is idle."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from node.runtime.ticker import Ticker
+
+TICK_S = 0.05
+
+
+@pytest.mark.parametrize(
+    ("rest", "passed", "given"),
+    [
+        (0, 1, 1),
+        (0, 0.95, 1),  # a timer may be a bit early
+        (10, 11, 11),
+        (10, 3.5, 3),
+        (0, 500, 2),  # the process stood still, and its leader may have spoken
+        (10, 500, 10),
+    ],
+)
+def test_a_replica_gets_the_ticks_that_have_passed(rest: int, passed: float, given: int) -> None:
+    loop: Any = SimpleNamespace(time=lambda: 100.0)
+    ticker = Ticker(loop, period_s=TICK_S, on_timer=lambda: None)
+    loop.time = lambda: 100 + passed * TICK_S
+    assert ticker.take_elapsed(idle_ticks=rest) == given
+    assert ticker.take_elapsed(idle_ticks=rest) == 0, "each tick is delivered once"
