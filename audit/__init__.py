@@ -7,7 +7,6 @@ It shares formats and contracts with the node, but no consensus or storage code.
     replay     executes a ledger again, and makes every stored key that follows from it
     proofs     proves one statement about a ledger in a file that stands alone
     export     writes a ledger as static files for transparency-log tools
-    cose       receipts in the format of RFC 9942
     forks      compares two ledgers: same, prefix or fork, and where
     signed     reads from stores what nodes have signed
     admissions proves which department answers for a node that joined later

@@ -1,6 +1,5 @@
 """`concordat audit prove` and `concordat audit check`: stand-alone proof files."""
 
-import base64
 import inspect
 import re
 from collections.abc import Iterator, Sequence
@@ -15,12 +14,11 @@ from audit.ids import SHORT_MIN, ids_of
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.check import Proved, check_proof, check_tlog_proof
 from audit.proofs.format import PROOF_BYTES_MAX, ProofRefused
-from audit.proofs.node_word import RECEIPT_START, NodeWord, check_node_word
 from audit.proofs.trust import Trust
-from audit.sources.opening import is_live, open_ledger
+from audit.sources.opening import open_ledger
 from audit.sources.paths import ExistingFile
 from audit.sources.replayed import ReplayedSource
-from cli.client import Client, connect, names_of, short_name, target_options
+from cli.client import names_of, short_name, target_options
 from cli.show import ROUNDING, Failure, JsonOption, console, emit_json
 from contracts.refusals import moment
 from ledger.errors import LedgerError
@@ -73,10 +71,9 @@ VotersOption = click.option(
 @click.option(
     "--format",
     "form",
-    type=click.Choice(("json", "tlog-proof", "cose")),
+    type=click.Choice(("json", "tlog-proof")),
     default="json",
-    help="For a record also C2SP's tlog-proof, and cose: the receipt (RFC 9942) that a running "
-    "node signs.",
+    help="A record's proof can also be written as a C2SP tlog-proof.",
 )
 @target_options
 def prove(
@@ -104,25 +101,16 @@ def prove(
         --genesis genesis.json -o none.json
     concordat audit prove grant $GRANT https://node.example:8400 \\
         --token @auditor.token --genesis genesis.json -o grant.json
-    concordat audit prove record 5b88423e… https://node.example:8400 \\
-        --token @auditor.token --genesis genesis.json --format cose \\
-        -o receipt.cose
     """
     shape, _ = KINDS[kind]
     if len(arguments) != len(shape):
         raise click.UsageError(f"{kind} takes {' '.join(shape) or 'nothing'}, then TARGET")
     if form != "json" and kind != "record":
         raise click.UsageError(f"{form} is for a record; take json for other statements")
-    if form == "cose" and not is_live(target):
-        raise click.UsageError("a COSE receipt is a running node's word: give its URL as TARGET")
     if output.exists():
         raise Failure(f"{output} is there already", "Choose another name; nothing is overwritten.")
     self_test()
     genesis = read_genesis(genesis_path)
-    if form == "cose":
-        write_new(output, _receipt(genesis, connect(target, token), arguments[0].lower()))
-        console.print(f"{output}: check it with --record and the record's proof", markup=False)
-        return
     try:
         with open_ledger(target, token, genesis=genesis) as source:
             ready = source if source.whole else ReplayedSource(genesis, source)
@@ -172,46 +160,20 @@ def _id(source: Readable, text: str, *, what: str) -> bytes:
     return bytes.fromhex(found[0])
 
 
-def _receipt(genesis: GenesisFile, node: Client, record_id: str) -> bytes:
-    """Fetch a node's COSE receipt of a record, and check both. Raises Failure."""
-    record = base64.b64decode(node.get(f"/v1/records/{record_id}")["raw"])
-    receipt = node.request("GET", f"/v1/records/{record_id}/receipt").content
-    try:
-        check_node_word(receipt, record, Trust(genesis))
-    except ProofRefused as error:
-        raise Failure(f"the node's receipt proves nothing: {error}", error.remedy) from None
-    return receipt
-
-
 @click.command()
 @click.argument("file", type=ExistingFile)
 @GenesisOption
 @VotersOption
-@click.option(
-    "--record",
-    "record_path",
-    type=ExistingFile,
-    help="For a COSE receipt: the record, as its bytes or a proof file of it.",
-)
 @JsonOption
-def check(
-    file: Path,
-    genesis_path: Path,
-    voters_path: Path | None,
-    record_path: Path | None,
-    as_json: bool,
-) -> None:
-    """Check the proof, receipt or evidence in FILE, offline, and say what it proves.
+def check(file: Path, genesis_path: Path, voters_path: Path | None, as_json: bool) -> None:
+    """Check the proof or evidence in FILE, offline, and say what it proves.
 
     Exit 0 only if it proves something. A proof holds as of the height that it names. Evidence names
-    the departments that signed two contradicting statements. A COSE receipt is one node's
-    statement, not a certificate.
+    the departments that signed two contradicting statements.
 
     \b
     concordat audit check record.json --genesis genesis.json \\
         --voters voters.json
-    concordat audit check receipt.cose --record record.json \\
-        --genesis genesis.json
     """
     self_test()
     genesis = read_genesis(genesis_path)
@@ -219,8 +181,7 @@ def check(
         with file.open("rb") as opened:
             data = opened.read(PROOF_BYTES_MAX + 1)
         voters = None if voters_path is None else voters_path.read_bytes()
-        record = None if record_path is None else record_path.read_bytes()
-        shown = check_file(data, genesis, voters, record)
+        shown = check_file(data, genesis, voters)
     except ProofRefused as error:
         if not as_json:
             raise Failure(f"{file} proves nothing: {error}", error.remedy) from None
@@ -230,33 +191,14 @@ def check(
         emit_json(_as_json(file, shown))
     elif isinstance(shown, Convicted):
         show_convicted(shown)
-    elif isinstance(shown, NodeWord):
-        for line in (
-            *_of_ledger(shown),
-            "",
-            f"{file} says:",
-            *(f"  {each}" for each in shown.words),
-        ):
-            console.print(line, markup=False)
     else:
         _show(file, shown)
 
 
 def check_file(
-    data: bytes, genesis: GenesisFile, voters: bytes | None = None, record: bytes | None = None
-) -> Proved | Convicted | NodeWord:
-    """Return what a proof, evidence or receipt file proves. Raises ProofRefused.
-
-    record: the record that a receipt is about.
-    """
-    if data.startswith(RECEIPT_START):
-        if record is None:
-            raise ProofRefused(
-                "COSE receipt",
-                "it does not hold the record that it is about",
-                remedy="Give the record with --record: its bytes, or a proof file of it.",
-            )
-        return check_node_word(data, record, Trust(genesis, voters))
+    data: bytes, genesis: GenesisFile, voters: bytes | None = None
+) -> Proved | Convicted:
+    """Return what a proof or evidence file proves. Raises ProofRefused."""
     if data.startswith(FIRST_LINE.encode()):
         return check_tlog_proof(data, Trust(genesis, voters))
     if data.startswith(EVIDENCE_START):
@@ -320,18 +262,12 @@ def read_genesis(path: Path) -> GenesisFile:
         raise Failure(f"{path}: {error}", error.remedy) from None
 
 
-def _of_ledger(shown: Proved | NodeWord) -> tuple[str, ...]:
-    return (
-        f"ledger      {shown.ledger_id.hex()}",
-        f"fingerprint {shown.fingerprint}  (compare it by telephone)",
-    )
-
-
 def _show(file: Path, proved: Proved) -> None:
     checkpoint = proved.checkpoint
     count = f"{len(proved.signers)} of {proved.voters} voters"
     lines = (
-        *_of_ledger(proved),
+        f"ledger      {proved.ledger_id.hex()}",
+        f"fingerprint {proved.fingerprint}  (compare it by telephone)",
         f"as of       height {checkpoint.height}, {moment(proved.time_ms)}",
         f"checkpoint  {checkpoint.tree_size} leaves, root {checkpoint.root.hex()}",
         f"signed by   {', '.join(proved.signers)} ({count})",
@@ -350,7 +286,7 @@ def _notes(proved: Proved) -> list[str]:
     return [f"Rows, bytes and persons are upper bounds. {ROUNDING}"] if has_amounts else []
 
 
-def _as_json(file: Path, proved: Proved | Convicted | NodeWord) -> dict[str, Any]:
+def _as_json(file: Path, proved: Proved | Convicted) -> dict[str, Any]:
     of = {
         "file": str(file),
         "proved": True,
@@ -359,9 +295,6 @@ def _as_json(file: Path, proved: Proved | Convicted | NodeWord) -> dict[str, Any
     }
     if isinstance(proved, Convicted):
         return {**of, "kind": "evidence", **proved.facts()}
-    if isinstance(proved, NodeWord):
-        said = {"signed_by": [proved.department], "kind": "node's word"}
-        return {**of, **said, "statement": list(proved.words), "facts": proved.facts}
     checkpoint = proved.checkpoint
     return {
         **of,

@@ -54,7 +54,7 @@ def test_the_packages_are_ours_and_no_others_stand_beside_them() -> None:
 
 def test_the_client_and_the_node_share_no_code() -> None:
     root = Path(__file__).resolve().parent.parent
-    allowed = {"concordat_client", "cbor2", "cryptography", "httpx2", "msgpack"}
+    allowed = {"concordat_client", "cryptography", "httpx2", "msgpack"}
     imported: set[str] = set()
     for path in (root / "client").rglob("*.py"):
         for each in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):

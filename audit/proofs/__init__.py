@@ -5,7 +5,6 @@
     trust    finds the voters that may certify a block, along the voter chain
     check    checks a proof offline, with formats and contracts, but without `build`
              timelines  checks that records are all that exist about a grant
-    node_word  checks a COSE receipt: one node's statement, and no proof by itself
 
 Trust starts at the genesis, and each link is in the file:
 

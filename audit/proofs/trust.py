@@ -33,7 +33,7 @@ from ledger.genesis import GenesisFile
 from ledger.proofs import check_inclusion
 from ledger.state_tree import OtherLeaf, StateProof, check_absence, check_presence
 from ledger.tree import hashes_of, leaf_hash
-from ledger.types import LeafIndex, NodeId, PublicKey, TreeSize
+from ledger.types import LeafIndex, NodeId, TreeSize
 
 CHAIN_BYTES_MAX = 64 * 1024 * 1024
 """Limit of a voter chain's file, in bytes of JSON."""
@@ -70,11 +70,6 @@ class Trust:
             for entry in genesis.genesis.departments
             for node in entry.nodes
         }
-        self._publishers: dict[PublicKey, str] = {
-            node.publication_key: entry.department
-            for entry in genesis.genesis.departments
-            for node in entry.nodes
-        }
         if chain is not None:
             self._follow(chain)
 
@@ -86,13 +81,6 @@ class Trust:
     def owner(self, node_id: NodeId) -> str:
         """Return the department that answers for a node, or the node's short id if unknown."""
         return self._owners.get(node_id) or f"node {node_id.hex()[:16]}…"
-
-    def publisher(self, key: PublicKey) -> str | None:
-        """Return the department whose node has this publication key, or None if it is unknown.
-
-        The nodes of genesis and those in the voter chain are known.
-        """
-        return self._publishers.get(key)
 
     def certified(self, certificate: CertificatePart, block: BlockPart) -> CertifiedBlock:
         """Check a block's certificate. Raises ProofRefused or another LedgerError."""
@@ -146,8 +134,6 @@ class Trust:
                         raise ProofRefused("voter chain", f"there is no node {part.node_id}")
                     known = parse_node(value)
                     self._owners.setdefault(bytes.fromhex(part.node_id), known.department)
-                    key = known.description.publication_key
-                    self._publishers.setdefault(key, known.department)
                 self._sets.append((found.header.height, found.header.voters))
         except LedgerError as error:
             raise ProofRefused(error.what, error.why, remedy=error.remedy) from None

@@ -5,10 +5,8 @@ its signatures. The client trusts none of it: signatures and hashes decide.
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
-
-import cbor2
 
 from concordat_client import formats
 from concordat_client.encoding import (
@@ -60,17 +58,19 @@ def read_checkpoint(note: bytes, trust: Trust) -> Checkpoint:
     return checkpoint
 
 
-def read_path(cose: bytes) -> tuple[int, int, list[bytes]]:
-    """Return tree size, leaf index and inclusion path of a COSE receipt (RFC 9942).
+def read_path(proof: Mapping[str, Any]) -> tuple[int, int, list[bytes]]:
+    """Parse the response of `GET /v1/records/{record_id}/inclusion`.
 
-    Ignores its signature: the root that the path leads to has to be certified.
+    Returns:
+        Tree size, leaf index and inclusion path. The caller must check that the root to which
+        the path leads is certified.
+
+    Raises:
+        ProofRefused: The response is malformed.
     """
-    try:
-        (proof,) = cbor2.loads(cose).value[1][396][-1]
-        size, index, path = cbor2.loads(proof)
-    except (cbor2.CBORError, AttributeError, LookupError, TypeError, ValueError):
-        raise ProofRefused("the node's proof of a record cannot be read") from None
-    return natural(size), natural(index), many(formats.HASH, most=63)(path)
+    path = many(from_base64, most=63)(proof.get("hashes"))
+    size, index = natural(proof.get("tree_size")), natural(proof.get("leaf_index"))
+    return size, index, [formats.HASH(digest) for digest in path]
 
 
 def find_receipt(

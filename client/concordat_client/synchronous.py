@@ -259,10 +259,10 @@ class Client:
         trust = self._trusted()
         path = f"/v1/records/{answer.receipt_record}"
         record = self._read(path)
-        shown = self._get(f"{path}/receipt")
+        shown = self._read(f"{path}/inclusion")
         newest = self._newest()
         raw, exchange_id = from_base64(record.get("raw")), bytes.fromhex(answer.exchange_id)
-        place = read_path(shown.content)
+        place = read_path(shown)
         if place[1] != answer.leaf_index:
             raise ProofRefused("the receipt is elsewhere on the ledger")
         tree, receipt = find_receipt(raw, exchange_id, place, trust.ledger_ids)

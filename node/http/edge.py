@@ -294,7 +294,9 @@ OLDER = re.compile(
 A node that lacks older blocks answers none of them. It would say that things do not exist.
 """
 
-NEWER = re.compile(r"/v1/(exchanges/[^/]+/rows|records/[0-9a-f]{64}(/receipt)?|ledger/consistency)")
+NEWER = re.compile(
+    r"/v1/(exchanges/[^/]+/rows|records/[0-9a-f]{64}(/inclusion)?|ledger/consistency)"
+)
 """Routes among them that such a node answers, as far as its blocks reach. Apps need them to get
 and check what they have just asked for."""
 

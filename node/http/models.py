@@ -474,6 +474,14 @@ class RecordView(BaseModel):
     held_by: tuple[str, ...] = ()
 
 
+class InclusionView(BaseModel):
+    """An inclusion proof of a leaf. hashes: sibling hashes in base64, from the leaf upwards."""
+
+    leaf_index: int
+    tree_size: int
+    hashes: list[str]
+
+
 class ConsistencyView(BaseModel):
     """A consistency proof between two sizes of the tree. hashes: in base64, lowest first."""
 

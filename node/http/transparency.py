@@ -1,4 +1,4 @@
-"""Routes for public transparency-log tools: C2SP tlog-tiles, and COSE receipts (RFC 9942).
+"""Routes for public transparency-log tools: C2SP tlog-tiles, and Merkle proofs (RFC 9162).
 
 All answers are as of the newest certificate. The node adds a log signature by its own publication
 key to the note, so that standard tools can read it. That signature is *this node's* claim. Only the
@@ -11,7 +11,6 @@ from typing import Annotated
 from fastapi import Path, Query, Response
 from fastapi.routing import APIRoute
 
-from audit.cose import MEDIA_TYPE, make_receipt
 from audit.signed import show_proposal
 from ledger import store_keys
 from ledger.checkpoints import Certificate
@@ -30,7 +29,7 @@ from ledger.tree import (
 from ledger.types import TreeSize
 from node.http.access import Auditor, Reader, RecordPath, ServiceDep
 from node.http.media import BYTES_TYPE, answering
-from node.http.models import ConsistencyView
+from node.http.models import ConsistencyView, InclusionView
 from node.http.problems import Problem
 from node.http.reading import check_reaches, snapshot_of
 from node.http.routing import RouteGroup
@@ -165,9 +164,9 @@ def _page_of(pairs: list[tuple[bytes, bytes]], following: str) -> Response:
     return Response(encode(pairs), media_type=BYTES_TYPE, headers={"Concordat-Next": following})
 
 
-@router.get("/records/{record_id}/receipt", **answering(MEDIA_TYPE))
-def cose_receipt(service: ServiceDep, _: Reader, record_id: RecordPath) -> Response:
-    """Get a COSE receipt (RFC 9942) for a record on the ledger, by this node's publication key."""
+@router.get("/records/{record_id}/inclusion")
+def inclusion(service: ServiceDep, _: Reader, record_id: RecordPath) -> InclusionView:
+    """Get a record's inclusion proof in the newest certified tree (RFC 9162 §2.1.3)."""
     certificate = certified(service)
     with snapshot_of(service) as view:
         place = find_record(view.reader.get, bytes.fromhex(record_id))
@@ -177,16 +176,8 @@ def cose_receipt(service: ServiceDep, _: Reader, record_id: RecordPath) -> Respo
         size = TreeSize(certificate.tree_size)
         nodes = stored_nodes(view.reader, size, service.node.tile_roots)
         path = inclusion_proof(nodes, leaf_index=place.leaf_index, tree_size=size)
-    identity = service.node.identity
-    receipt = make_receipt(
-        identity.sign_publication,
-        key=identity.publication_key,
-        leaf_index=place.leaf_index,
-        tree_size=size,
-        path=path,
-        root=certificate.root,
-    )
-    return Response(receipt, media_type=MEDIA_TYPE)
+    hashes = [base64.b64encode(digest).decode("ascii") for digest in path]
+    return InclusionView(leaf_index=place.leaf_index, tree_size=size, hashes=hashes)
 
 
 def certified(service: Service) -> Certificate:

@@ -266,13 +266,20 @@ def flip_record(content: bytes) -> bytes:
     return json.dumps(found).encode()
 
 
-@pytest.mark.parametrize("ending", ["/receipt", "/checkpoint", "a record"])
+def flip_path(content: bytes) -> bytes:
+    """Change one hash of an inclusion proof."""
+    proof = json.loads(content)
+    proof["hashes"][0] = base64.b64encode(flip(base64.b64decode(proof["hashes"][0]))).decode()
+    return json.dumps(proof).encode()
+
+
+@pytest.mark.parametrize("ending", ["/inclusion", "/checkpoint", "a record"])
 def test_a_node_that_changes_what_proves_a_receipt_is_not_believed(
     ending: str, node: Developing, tmp_path: Path
 ) -> None:
     with client_of(node) as client:
         answer = client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
-    change = flip_record if ending == "a record" else flip
+    change = {"a record": flip_record, "/inclusion": flip_path}.get(ending, flip)
     line = Changing(answer.receipt_record if ending == "a record" else ending, change)
     with client_of(node, tmp_path / "seen") as client:
         client.check(answer)

@@ -3,9 +3,9 @@
 import base64
 import json
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
-import cbor2
 import msgpack
 import pytest
 from concordat_client import ProofRefused, Trust, check_proof
@@ -38,7 +38,6 @@ READERS: dict[str, Callable[[bytes], object]] = {
     "genesis": Trust,
     "voter chain": lambda data: Trust(GENESIS, data),
     "checkpoint": lambda data: read_checkpoint(data, TRUST),
-    "path": read_path,
     "record": lambda data: find_receipt(data, bytes(32), (1, 0, []), TRUST.ledger_ids),
 }
 
@@ -53,10 +52,19 @@ def test_a_signature_counts_for_the_client_where_it_counts_for_a_node(shared: Pa
 
 
 @pytest.mark.parametrize("name", READERS)
-@given(data=st.binary() | VALUES.map(msgpack.packb) | VALUES.map(cbor2.dumps))
+@given(data=st.binary() | VALUES.map(msgpack.packb))
 def test_any_bytes_are_refused(name: str, data: bytes) -> None:
     with pytest.raises(ProofRefused):
         READERS[name](data)
+
+
+@given(value=VALUES, member=st.sampled_from(("tree_size", "leaf_index", "hashes")))
+def test_any_inclusion_proof_is_parsed_or_refused(value: object, member: str) -> None:
+    with suppress(ProofRefused):
+        size, index, path = read_path(
+            {"tree_size": 1, "leaf_index": 0, "hashes": [], member: value}
+        )
+        assert size >= 0 and index >= 0 and all(len(digest) == 32 for digest in path)
 
 
 @pytest.mark.parametrize("name", ["proof", "genesis", "voter chain"])

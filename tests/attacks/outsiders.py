@@ -4,14 +4,13 @@ import json
 
 import msgspec
 from branches import Branch, cosign
-from builders import Consortium, signer
+from builders import Consortium
 from recorded import dataset, receipts
 
 from attacks.listing import THE_CHECK, THE_LEDGER, attack
 from attacks.powers import fork
 from attacks.world import World, blamed, proof_refused, prover, refused, verified
 from audit.blame import blame
-from audit.cose import check_receipt, make_receipt
 from audit.evidence import check_evidence, evidence_file
 from audit.proofs.build import Prover
 from audit.proofs.check import check_tlog_proof
@@ -25,7 +24,6 @@ from ledger.checkpoints import parse_certificate
 from ledger.codec import encode
 from ledger.genesis import GenesisFile
 from ledger.tlog_proofs import parse_tlog_proof
-from ledger.tree import leaf_hash, node_hash
 from ledger.types import Height
 
 
@@ -155,25 +153,6 @@ def puts_another_leaf_into_a_tlog_proof(world: World) -> set[str]:
     one, other = (parse_tlog_proof(prover(world).tlog_proof(each)) for each in ids[:2])
     spliced = type(one)(one.index, one.path, one.note, other.extra)
     return refused(lambda: check_tlog_proof(spliced.to_bytes(), Trust(world.branch.genesis)))
-
-
-@attack("outsider", "false receipt", "refused: its signature does not fit this record", THE_CHECK)
-def shows_a_receipt_for_another_record(world: World) -> set[str]:
-    """Shows a node's COSE receipt of one record as one of another."""
-    key = signer("health/0/publication")
-    leaves = [value for _, value in world.branch.scan(store_keys.LEAF, b"m")]
-
-    root = node_hash(leaf_hash(leaves[0]), leaf_hash(leaves[1]))
-    receipt = make_receipt(
-        key.sign,
-        key=key.public_key,
-        leaf_index=0,
-        tree_size=2,
-        path=(leaf_hash(leaves[1]),),
-        root=root,
-    )
-    check_receipt(receipt, leaves[0])
-    return refused(lambda: check_receipt(receipt, leaves[2]))
 
 
 @attack("outsider", "false certificate", "certificate-invalid", THE_LEDGER)

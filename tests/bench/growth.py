@@ -111,7 +111,7 @@ async def _looked_up(cluster: Nodes, settings: Settings, what: str) -> list[Figu
     for raw in raws:
         await records.post_record(connection, raw)
     ids = [parse_record(raw).record_id.hex() for raw in raws]
-    for name, path in (("a read by id", "/v1/records/{}"), ("a proof", "/v1/records/{}/receipt")):
+    for name, path in (("a read by id", "/v1/records/{}"), ("a proof", "/v1/records/{}/inclusion")):
         number = 0
 
         async def one(_: int, path: str = path) -> int:

@@ -1,7 +1,7 @@
 """Workload g: reads, proofs and event streams while clients write.
 
 `WRITERS` clients post signed records all the time, one a request. At the same time `READERS`
-clients read records by id, get proofs that they are in the certified tree (COSE receipts), or hold
+clients read records by id, get proofs that they are in the certified tree, or hold
 event streams open. An operation of a stream is a record, and its time runs from the post to the
 read. The writers' own figure is from the run with event streams.
 """
@@ -69,7 +69,7 @@ async def _all(cluster: Nodes, settings: Settings) -> list[Figure]:
     beside = Beside(cluster)
     await drive(WRITERS, beside.write, seconds=settings.warm_up_s)
     figures = []
-    for what, path in (("records by id", "/v1/records/{}"), ("proofs", "/v1/records/{}/receipt")):
+    for what, path in (("records by id", "/v1/records/{}"), ("proofs", "/v1/records/{}/inclusion")):
         figures.append(await _asked(cluster, settings, beside, what, path))
     figures.append(await _streamed(cluster, settings, beside))
     counted = beside.runs[-settings.runs :]

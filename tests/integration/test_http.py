@@ -14,7 +14,6 @@ import pytest
 from faults.load import offer, settled, verify, wait_for
 from founding import found_here
 
-from audit.cose import check_receipt
 from audit.proofs.check import check_proof
 from audit.questions import QUESTIONS
 from cli.demo.cluster import Cluster, Department, program, run
@@ -25,7 +24,7 @@ from ledger.checkpoints import from_note
 from ledger.codec import encode
 from ledger.genesis import parse_genesis_file
 from ledger.notes import parse_note
-from ledger.proofs import check_consistency
+from ledger.proofs import check_consistency, root_from_inclusion
 from ledger.records import RecordHeader, assemble_record
 from ledger.signatures import Signer
 from ledger.signatures import verify as signature_holds
@@ -426,8 +425,8 @@ def test_followers_forward_and_reads_can_be_consistent(cluster: Cluster) -> None
             assert int(size) > 0 and len(root) == 64
 
 
-def test_transparency_log_tools_read_the_ledger(cluster: Cluster, tmp_path: Path) -> None:
-    """C2SP tlog-tiles, consistency and COSE receipts, each verified from the bytes that came."""
+def test_transparency_log_tools_read_the_ledger(cluster: Cluster) -> None:
+    """C2SP tlog-tiles, consistency and inclusion proofs, each verified from the bytes that came."""
     node = cluster["health"]
     written = ask(node, "POST", "/v1/datasets", json=offer("for-tools")).json()
     note = parse_note(ask(node, "GET", "/checkpoint").content)
@@ -459,20 +458,20 @@ def test_transparency_log_tools_read_the_ledger(cluster: Cluster, tmp_path: Path
     problem(ask(node, "GET", f"/v1/ledger/consistency?old=2&new={2**40}"), "not-found")
     problem(ask(node, "GET", "/v1/ledger/consistency?old=3&new=2"), "invalid-request")
     record = written["record_id"]
-    receipt = ask(node, "GET", f"/v1/records/{record}/receipt").content
+    shown = ask(node, "GET", f"/v1/records/{record}/inclusion").json()
     raw = base64.b64decode(ask(node, "GET", f"/v1/records/{record}").json()["raw"])
     leaf, _ = msgspec.msgpack.decode(raw)
-    vouched = check_receipt(receipt, leaf)
-    assert (vouched.key, vouched.leaf_index) == (mine.publication_key, written["leaf_index"])
-    problem(ask(node, "GET", "/v1/records/" + "0" * 64 + "/receipt"), "not-found")
-    taken, bytes_of = tmp_path / "receipt.cose", tmp_path / "record"
-    bytes_of.write_bytes(raw)
-    trusted = ("--genesis", str(cluster.genesis))
-    prove = ("audit", "prove", "record", record, node.url, "--token", node.tokens["auditor"])
-    run(program("concordat", *prove, *trusted, "--format", "cose", "-o", str(taken)))
-    check = ("audit", "check", str(taken), "--record", str(bytes_of), "--json")
-    shown = json.loads(run(program("concordat", *check, *trusted)))
-    assert (shown["signed_by"], shown["facts"]["record_id"]) == (["health"], record)
+    root = root_from_inclusion(
+        leaf_hash=leaf_hash(leaf),
+        leaf_index=written["leaf_index"],
+        tree_size=shown["tree_size"],
+        proof=[base64.b64decode(text) for text in shown["hashes"]],
+    )
+    assert shown["leaf_index"] == written["leaf_index"]
+    tile = ask(node, "GET", f"/tile/0/000.p/{min(shown['tree_size'], 255)}").content
+    if shown["tree_size"] < 256:
+        assert root == root_of([tile[at : at + 32] for at in range(0, len(tile), 32)])
+    problem(ask(node, "GET", "/v1/records/" + "0" * 64 + "/inclusion"), "not-found")
 
 
 def test_metrics_and_blocks_and_checkpoints_answer(cluster: Cluster) -> None:

@@ -108,8 +108,8 @@ async def _use_at_once(folder: Path) -> None:
         assert joined is not None
         path, sizes = f"/v1/records/{record}", f"/v1/ledger/consistency?new={end + 1}&old="
         shown = await _asked(
-            *(tourism, new, path, f"{path}/receipt", f"{sizes}{joined + 1}"),
-            *(f"{sizes}{joined}", f"{path}/proof", f"/v1/records/{'0' * 64}/receipt"),
+            *(tourism, new, path, f"{path}/inclusion", f"{sizes}{joined + 1}"),
+            *(f"{sizes}{joined}", f"{path}/proof", f"/v1/records/{'0' * 64}/inclusion"),
         )
         assert [each.status_code for each in shown] == [200, 200, 200, 503, 503, 503]
         rows = f"/v1/exchanges/{'0' * 64}/rows?start=1"
