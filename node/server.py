@@ -6,7 +6,7 @@ import gc
 import signal
 import socket
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from functools import partial
 from itertools import chain
@@ -54,6 +54,7 @@ from node.shell.runtime import CONTINUATION, Node
 from node.shell.store.leveldb import LevelStore
 from node.shell.tallying import Tallies
 from node.shell.witnessed import Witnessed
+from node.system.periodic import Worker, background_tasks
 
 GARBAGE_ALLOCATIONS = 20_000
 """Allocations, less releases, between two searches for cyclic garbage among young objects.
@@ -63,9 +64,6 @@ With the default of Python 3.11, the collector would stop the event loop 28 time
 
 STOP_S = 30.0
 """Limit of the seconds for which a node that stops waits for its last records."""
-
-AGAIN_S = 60.0
-"""Seconds until background work that has failed begins anew."""
 
 log = structlog.get_logger("concordat")
 
@@ -99,30 +97,25 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
         )
         for each in service.departments:
             each.provider.recover()
-        works: list[Callable[[], Awaitable[None]]] = [
+        works: list[Worker] = [
             partial(announce, node, service.author),
             partial(tend_archives, node, service.author, archives),
             partial(watch_holders, node),
-            fetching.watch,
-            service.witnessed.watch,
-            service.health.watch,
-            states.watch,
-            *(each.approver.watch for each in service.departments),
-            *(Noting(each).watch for each in service.departments),
-            *(each.indexing.watch for each in service.departments),
-            *(each.portals.watch for each in service.departments),
+            fetching.run,
+            service.witnessed.run,
+            service.health.run,
+            states.run,
+            *(each.approver.run for each in service.departments),
+            *(Noting(each).run for each in service.departments),
+            *(each.indexing.run for each in service.departments),
+            *(each.portals.run for each in service.departments),
             partial(watch_continuation, node),
         ]
         if service.tallies is not None:
-            works.append(service.tallies.follow)
+            works.append(service.tallies.run)
         works += _notices(service)
-        tasks = [asyncio.create_task(_to_its_end(work)) for work in works]
-        try:
+        async with background_tasks(works):
             yield service
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
     finally:
         if not node.failed.done():
             sides = [(each.provider.stop(), each.consumer.stop()) for each in service.departments]
@@ -138,7 +131,7 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
             each.sources.close()
 
 
-def _notices(service: Service) -> list[Callable[[], Awaitable[None]]]:
+def _notices(service: Service) -> list[Worker]:
     """Return the work that sends mails, for each department that wants some."""
     wanted = [each for each in service.departments if each.config.mail.server]
     if not wanted:
@@ -147,17 +140,7 @@ def _notices(service: Service) -> list[Callable[[], Awaitable[None]]]:
     from node.console.open_grants import OpenGrants
 
     grants = OpenGrants()
-    return [Notices(each, grants).watch for each in wanted]
-
-
-async def _to_its_end(work: Callable[[], Awaitable[None]]) -> None:
-    """Do background work. If an error ends it, log that, and begin anew after a pause."""
-    while True:
-        try:
-            return await work()
-        except Exception as error:
-            log.exception("background work failed, and begins anew", error=str(error))
-            await asyncio.sleep(AGAIN_S)
+    return [Notices(each, grants).run for each in wanted]
 
 
 def _exchanges(service: Service) -> dict[str, RpcHandler]:

@@ -40,6 +40,7 @@ from node.replica.ports import Alarm
 from node.shell.files import write_whole
 from node.shell.mailing import deliver
 from node.shell.store.leveldb import StateView
+from node.system.periodic import run_periodically
 
 LOOK_S = 300.0
 """Seconds between two looks at what waits. Each leaves one mail to each role at most."""
@@ -181,21 +182,24 @@ class Notices:
         self._announced = self._read()
         self._missed = 0
         self._mailed: dict[tuple[str, str], int] = {}
+        self._pause_s = LOOK_S
 
-    async def watch(self) -> None:
-        """Look from time to time, until the task is cancelled. After a failure, wait longer."""
+    async def run(self) -> None:
+        """Send notifications periodically, until cancelled."""
+        await run_periodically(self._look_with_backoff, interval_s=LOOK_S, delay_s=LOOK_S)
+
+    async def _look_with_backoff(self) -> float:
+        """Return the seconds until the next attempt, which double after each failure."""
         alarms, about = self._service.node.alarms, self._service.author.department
-        pause_s = LOOK_S
-        while True:
-            await asyncio.sleep(pause_s)
-            try:
-                await self.look()
-            except NodeError as error:
-                pause_s = min(2 * pause_s, WAIT_S_MAX)
-                alarms.stands(Alarm("mail-unsent", f"{error}. {error.remedy}"), about=about)
-            else:
-                pause_s = LOOK_S
-                alarms.is_over("mail-unsent", about=about)
+        try:
+            await self.look()
+        except NodeError as error:
+            self._pause_s = min(2 * self._pause_s, WAIT_S_MAX)
+            alarms.stands(Alarm("mail-unsent", f"{error}. {error.remedy}"), about=about)
+        else:
+            self._pause_s = LOOK_S
+            alarms.is_over("mail-unsent", about=about)
+        return self._pause_s
 
     async def look(self) -> None:
         """Send what is new, in one mail to each role. Raises NodeError if that fails.

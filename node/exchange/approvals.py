@@ -86,7 +86,7 @@ class Approver:
         self._has_unread = asyncio.Event()
         self.decided = 0
 
-    async def watch(self) -> None:
+    async def run(self) -> None:
         """Decide each request. When cancelled, submitted decisions still reach the ledger."""
         await self._node.until_whole()  # the policies are documents of older blocks
         self._node.events.on_request.append(self._hear)

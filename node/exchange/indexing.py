@@ -67,6 +67,7 @@ from node.shell.proving import CertifiedSnapshot, prover_of
 from node.shell.runtime import Node
 from node.shell.store.leveldb import SideStore, StateView
 from node.shell.threads import in_thread
+from node.system.periodic import run_periodically
 
 OPENED = "opened-tags"
 """The method: takes up to OPENED_MAX exchange ids, joined. Returns tags of the first of them."""
@@ -136,11 +137,11 @@ class Indexing:
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="indexing")
         self._stopping = Event()
 
-    async def watch(self) -> None:
+    async def run(self) -> None:
         """Publish and count whatever is due, every ten seconds."""
         await self._node.until_whole()
         self._stopping.clear()
-        looking = asyncio.create_task(self._look_again())
+        looking = asyncio.create_task(run_periodically(self.look, interval_s=LOOK_S))
         try:
             await asyncio.wait([looking])
             looking.result()
@@ -150,11 +151,6 @@ class Indexing:
                 self._question.cancel()
             looking.cancel()
             await asyncio.gather(looking, return_exceptions=True)
-
-    async def _look_again(self) -> None:
-        while True:
-            await self.look()
-            await asyncio.sleep(LOOK_S)
 
     async def look(self) -> None:
         """Publish this department's index if it is due, and count others if it is its turn."""

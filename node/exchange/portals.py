@@ -5,7 +5,6 @@ portal's node requests a grant on it, and the department's node approves it. A s
 that grant like any other: then people see that this department refuses.
 """
 
-import asyncio
 from collections.abc import Iterator
 from itertools import islice
 
@@ -25,6 +24,7 @@ from node.exchange.showing import DESCRIPTION
 from node.replica import ports
 from node.shell.identity import Author, Draft
 from node.shell.runtime import Node
+from node.system.periodic import run_periodically
 
 LOOK_S = 10.0
 """Seconds between two looks at the ledger."""
@@ -52,12 +52,10 @@ class Portals:
         self._author = author
         self._told = ""
 
-    async def watch(self) -> None:
+    async def run(self) -> None:
         """Publish, request and approve what is missing, every ten seconds."""
         await self._node.until_whole()
-        while True:
-            await self.look()
-            await asyncio.sleep(LOOK_S)
+        await run_periodically(self.look, interval_s=LOOK_S)
 
     async def look(self) -> None:
         """Do the next step for each portal."""

@@ -37,6 +37,7 @@ from node.replica.errors import NodeError
 from node.replica.standing import Standing
 from node.shell.runtime import Node
 from node.shell.watching import LATEST_S
+from node.system.periodic import run_periodically
 
 HEALTH = "health"
 """The RPC method. Its answer is a `HealthAnswer` as JSON."""
@@ -101,18 +102,19 @@ class Health:
             self._is_healthy, self._again_s = is_healthy(self.checks), now_s + 1
         return self._is_healthy and self.obstacle() is None
 
-    async def watch(self) -> None:
-        """Repeat the checks that read files, for ever."""
-        while True:
-            config, now_ms = self._node.config, self._node.clock.now_ms()
-            self._local = await asyncio.to_thread(local_checks, config, now_ms=now_ms)
-            self.facts = await asyncio.to_thread(local_facts, config)
-            self._installed = await asyncio.to_thread(_installed_version)
-            try:
-                await asyncio.to_thread(note_free, config, now_ms=now_ms)
-            except NodeError as error:
-                log.warning("free room is not written down", error=str(error))
-            await asyncio.sleep(LOOK_S)
+    async def run(self) -> None:
+        """Repeat the checks that read files, until cancelled."""
+        await run_periodically(self._check_files, interval_s=LOOK_S)
+
+    async def _check_files(self) -> None:
+        config, now_ms = self._node.config, self._node.clock.now_ms()
+        self._local = await asyncio.to_thread(local_checks, config, now_ms=now_ms)
+        self.facts = await asyncio.to_thread(local_facts, config)
+        self._installed = await asyncio.to_thread(_installed_version)
+        try:
+            await asyncio.to_thread(note_free, config, now_ms=now_ms)
+        except NodeError as error:
+            log.warning("free disk space could not be recorded", error=str(error))
 
     async def serve(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes, None]:
         """Answer `HEALTH`."""

@@ -18,6 +18,7 @@ from node.exchange.sources.port import Source, SourceMisbehaved, SourceUnavailab
 from node.http.service import Service
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
+from node.system.periodic import run_periodically
 
 LOOK_S = 10.0
 """Seconds between two checks for sources that are new, changed or could not serve their dataset.
@@ -104,14 +105,12 @@ class Judging:
         self._service = service
         self._judged: dict[str, _JudgedSource] = {}
 
-    async def watch(self) -> None:
+    async def run(self) -> None:
         """Check each source when it, its file or dataset is new, and again until it can serve.
 
         Then it is opened from time to time.
         """
-        while True:
-            await self._look()
-            await asyncio.sleep(LOOK_S)
+        await run_periodically(self._look, interval_s=LOOK_S)
 
     async def _look(self) -> None:
         """Check the sources that are due."""

@@ -27,6 +27,7 @@ from node.replica.errors import NodeError
 from node.replica.ports import Accepted
 from node.shell.files import write_whole
 from node.shell.identity import Draft
+from node.system.periodic import run_periodically
 
 NOTE_S = 60.0
 """Seconds between two looks. Each leaves at most one record of changes, and one for each person who
@@ -56,21 +57,22 @@ class Noting:
         self._path = service.config.path(service.config.node.spool) / NOTED_FILE
         self._noted = self._read()
 
-    async def watch(self) -> None:
+    async def run(self) -> None:
         """Note changes each minute, until the task is cancelled. Then note the last sign-ins."""
         try:
-            while True:
-                await asyncio.sleep(NOTE_S)
-                try:
-                    await self.note()
-                except NodeError as error:
-                    log.warning("changes are not noted", error=str(error), remedy=error.remedy)
+            await run_periodically(self._try_note, interval_s=NOTE_S, delay_s=NOTE_S)
         finally:
             try:
                 async with asyncio.timeout(LAST_S):
                     await self._note_sign_ins()
             except Exception as error:  # noqa: BLE001 - another one would replace the cancellation
                 log.warning("the last sign-ins are not noted", error=repr(error))
+
+    async def _try_note(self) -> None:
+        try:
+            await self.note()
+        except NodeError as error:
+            log.warning("changes are not noted", error=str(error), remedy=error.remedy)
 
     async def note(self) -> None:
         """Put the sign-ins since the last look on the ledger, and as many changes as fit into one

@@ -9,6 +9,7 @@ alarm about a configuration.
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
+from functools import partial
 
 import structlog
 
@@ -22,6 +23,7 @@ from node.operator.judging import Judging
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
 from node.shell.files import unavailable
+from node.system.periodic import Worker, background_tasks, run_periodically
 
 WATCH_S = 10.0
 """Seconds between two checks of the certificate's files."""
@@ -41,14 +43,12 @@ async def reloading(
     hang_up: set by each SIGHUP.
     """
     work = _Reloading(service, certificate)
-    judging = [Judging(each).watch() for each in service.departments]
-    tasks = [asyncio.create_task(each) for each in (work.watch(), work.obey(hang_up), *judging)]
+    workers: list[Worker] = [work.watch_certificate, partial(work.obey, hang_up)]
+    workers += [Judging(each).run for each in service.departments]
     try:
-        yield
+        async with background_tasks(workers):
+            yield
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
         work.close()
 
 
@@ -59,6 +59,7 @@ class _Reloading:
         self._service = service
         self._certificate = certificate
         self._former: set[Sources] = set()
+        self._last_stamp: Stamp | None = None
 
     async def obey(self, hang_up: asyncio.Event) -> None:
         """Reload everything after each signal."""
@@ -67,15 +68,16 @@ class _Reloading:
             hang_up.clear()
             await self._try(self._reload, CONFIGURATION)
 
-    async def watch(self) -> None:
-        """Load a renewed certificate once its files stay the same: a pair is two writes."""
-        seen: Stamp | None = None
-        while True:
-            await asyncio.sleep(WATCH_S)
-            stamp = await asyncio.to_thread(self._certificate.changed)
-            if stamp is not None and stamp == seen:
-                await self._try(self._renew_certificate, CERTIFICATE)
-            seen = stamp
+    async def watch_certificate(self) -> None:
+        """Reload the certificate whenever its files change, until cancelled."""
+        await run_periodically(self._check_certificate, interval_s=WATCH_S, delay_s=WATCH_S)
+
+    async def _check_certificate(self) -> None:
+        """Load changed files once they are stable, because certificate and key are two writes."""
+        stamp = await asyncio.to_thread(self._certificate.changed)
+        if stamp is not None and stamp == self._last_stamp:
+            await self._try(self._renew_certificate, CERTIFICATE)
+        self._last_stamp = stamp
 
     async def _reload(self) -> None:
         node = self._service.node

@@ -8,6 +8,7 @@ operator.
 
 import asyncio
 from collections.abc import AsyncGenerator
+from functools import partial
 
 import structlog
 
@@ -20,6 +21,7 @@ from node.replica.errors import NodeError
 from node.replica.standing import Standing
 from node.shell.files import write_whole
 from node.shell.runtime import CONTINUATION, Node
+from node.system.periodic import DONE, run_periodically
 
 FILE = "continuation.json"
 """The new genesis file's name, beside `node.toml`."""
@@ -54,20 +56,23 @@ async def watch_continuation(node: Node) -> None:
     From then on this node takes no part in the old ledger. If it cannot keep the new genesis file,
     as on a full disk, it asks again, also after a restart.
     """
-    while not node.standing.is_final or (
-        node.standing is Standing.CONTINUED and not _is_kept(node)
-    ):
-        await asyncio.sleep(PAUSE_S)
-        for peer in sorted(node.continued_by):
-            try:
-                genesis = await _ask(node, peer)
-                node.continued()
-                write_whole(node.config.path(FILE), genesis.to_json())
-            except (NodeError, RpcError, LedgerError) as error:
-                log.warning("no genesis of a ledger that continues this one", why=str(error))
-                await asyncio.sleep(AGAIN_S)
-                continue
-            return
+    await run_periodically(partial(_poll, node), interval_s=PAUSE_S, delay_s=PAUSE_S)
+
+
+async def _poll(node: Node) -> float | None:
+    if node.standing.is_final and (node.standing is not Standing.CONTINUED or _is_kept(node)):
+        return DONE
+    for peer in sorted(node.continued_by):
+        try:
+            genesis = await _ask(node, peer)
+            node.continued()
+            write_whole(node.config.path(FILE), genesis.to_json())
+        except (NodeError, RpcError, LedgerError) as error:
+            log.warning("no genesis of a ledger that continues this one", why=str(error))
+            await asyncio.sleep(AGAIN_S)
+        else:
+            return DONE
+    return None
 
 
 def _is_kept(node: Node) -> bool:

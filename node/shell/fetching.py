@@ -23,6 +23,7 @@ from node.peers import PeerUnavailable, RpcError
 from node.replica.messages import PEER_MESSAGE, BlocksWanted, CertifiedBlocks
 from node.shell.files import write_whole
 from node.shell.runtime import Node
+from node.system.periodic import run_periodically
 
 BLOCKS = "blocks"
 """The method: takes `BlocksWanted`, returns `CertifiedBlocks`."""
@@ -104,13 +105,14 @@ class Fetching:
                 await asyncio.to_thread(write_whole, path, content, mode=0o600)
                 self._noted = members
 
-    async def watch(self) -> None:
+    async def run(self) -> None:
         """Note the members, and ask those addresses for blocks, every few seconds.
 
         When the node stops, note the members once more. Its successor needs their addresses.
         """
         try:
-            await self._watch()
+            await self._note_members_shielded()
+            await run_periodically(self._poll, interval_s=PAUSE_S, delay_s=PAUSE_S)
         except asyncio.CancelledError:
             with suppress(Exception):  # a node with a failed store has to end all the same
                 if self._noting is not None:
@@ -118,17 +120,18 @@ class Fetching:
                 await self._note_members()
             raise
 
-    async def _watch(self) -> None:
-        while True:
-            self._noting = asyncio.create_task(self._note_members())
-            await asyncio.shield(self._noting)
-            await asyncio.sleep(PAUSE_S)
-            for address in self.addresses:
-                try:
-                    while await self._fetch(address):
-                        pass
-                except (PeerUnavailable, RpcError, Malformed) as error:
-                    log.info("no blocks from outside the ledger", address=address, why=str(error))
+    async def _note_members_shielded(self) -> None:
+        self._noting = asyncio.create_task(self._note_members())
+        await asyncio.shield(self._noting)
+
+    async def _poll(self) -> None:
+        for address in self.addresses:
+            try:
+                while await self._fetch(address):
+                    pass
+            except (PeerUnavailable, RpcError, Malformed) as error:
+                log.info("no blocks from outside the ledger", address=address, why=str(error))
+        await self._note_members_shielded()
 
     async def _fetch(self, address: str) -> bool:
         """Ask once. Returns True if new blocks came, so that it makes sense to ask again."""

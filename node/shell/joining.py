@@ -45,6 +45,7 @@ from node.shell.identity import load_genesis, load_identity
 from node.shell.runtime import Node
 from node.shell.store.leveldb import LevelStore, Snapshot, open_node_store
 from node.shell.threads import in_thread
+from node.system.periodic import run_periodically
 
 OFFERED, ROWS_OF = "state", "state-rows"
 """The methods: the first takes nothing and returns an `Offer`, the second takes `RowsWanted`."""
@@ -110,17 +111,18 @@ class States:
         """The RPCs by their methods."""
         return {OFFERED: self._offer, ROWS_OF: self._rows}
 
-    async def watch(self) -> None:
+    async def run(self) -> None:
         """Release the snapshot once nobody uses it. When cancelled, release it at once."""
         try:
-            while True:
-                await asyncio.sleep(KEPT_S / 2)
-                async with self._turn:
-                    if self._served and self._served.is_over(time.monotonic()):
-                        self._release()
+            await run_periodically(self._release_if_unused, interval_s=KEPT_S / 2)
         finally:
             self._has_ended = True
             async with self._turn:
+                self._release()
+
+    async def _release_if_unused(self) -> None:
+        async with self._turn:
+            if self._served and self._served.is_over(time.monotonic()):
                 self._release()
 
     def _release(self) -> None:

@@ -429,7 +429,7 @@ class Tallies(TallyReader):
         self._wanted = asyncio.Event()
         self._counted = Event()
 
-    async def follow(self) -> None:
+    async def run(self) -> None:
         """Count certified blocks from the first question on, until the node stops."""
         events = self._node.events
         if self._path.exists():

@@ -10,6 +10,7 @@ silent, slow or wrong costs only its cosignature: no certificate depends on one.
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import httpx2
 import structlog
@@ -27,6 +28,7 @@ from ledger.witnesses import (
 )
 from node.shell.runtime import Node
 from node.shell.store.leveldb import stored_nodes
+from node.system.periodic import run_periodically
 
 ATTEMPTS_MAX = 3
 """Limit of requests to one witness in a round, each from the size that it named."""
@@ -92,7 +94,7 @@ class Witnessed:
         self._shown_size = max(self._shown_size, certificate.tree_size)
         return published_note(self._node, certificate)
 
-    async def watch(self) -> None:
+    async def run(self) -> None:
         """Ask the witnesses about each new certificate. Returns at once if there are none."""
         if not self._witnesses:
             return
@@ -101,11 +103,13 @@ class Witnessed:
         async with httpx2.AsyncClient(
             timeout=settings.timeout_ms / 1_000, follow_redirects=False, trust_env=False
         ) as http:
-            while True:
-                certificate = self._node.certificate
-                if certificate is not None and certificate.tree_size > self._last_size:
-                    await self._round(http, certificate)
-                await asyncio.sleep(settings.interval_ms / 1_000)
+            step = partial(self._submit_new_certificate, http)
+            await run_periodically(step, interval_s=settings.interval_ms / 1_000)
+
+    async def _submit_new_certificate(self, http: httpx2.AsyncClient) -> None:
+        certificate = self._node.certificate
+        if certificate is not None and certificate.tree_size > self._last_size:
+            await self._round(http, certificate)
 
     async def _round(self, http: httpx2.AsyncClient, certificate: Certificate) -> None:
         """Ask all witnesses at once to cosign one checkpoint."""

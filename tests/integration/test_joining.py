@@ -88,7 +88,7 @@ def test_a_node_serves_with_a_copied_state_and_says_what_is_still_to_come(
         """Write no record of the node's own, which could follow the test's last one."""
 
     monkeypatch.setattr("node.server.announce", write_nothing)
-    monkeypatch.setattr("node.server.Noting.watch", write_nothing)
+    monkeypatch.setattr("node.server.Noting.run", write_nothing)
     node_loop.run(_join(tmp_path))
 
 

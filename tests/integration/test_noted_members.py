@@ -27,7 +27,7 @@ def test_a_node_notes_the_members_once_more_when_it_stops(tmp_path: Path) -> Non
             while not noted.exists():  # the node's own first note
                 await asyncio.sleep(0.01)
             noted.unlink()
-            watching = asyncio.create_task(fetching.watch())
+            watching = asyncio.create_task(fetching.run())
             await has_noted.wait()
             watching.cancel()
             await asyncio.wait([watching])
@@ -53,7 +53,7 @@ def test_the_last_note_waits_for_one_that_is_being_written(tmp_path: Path) -> No
                 written.append("older")
 
             fetching._note_members = note  # type: ignore[method-assign]
-            watching = asyncio.create_task(fetching.watch())
+            watching = asyncio.create_task(fetching.run())
             await is_writing.wait()
             watching.cancel()
             await asyncio.sleep(0)

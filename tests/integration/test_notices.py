@@ -218,7 +218,7 @@ def test_the_node_sends_by_itself_and_says_if_it_cannot(
         with mail_server() as server:
             service = configured(bench.provider, server)
         await bench.write(bench.consumer, "grant.request", bench.plain)
-        watching = asyncio.create_task(Notices(service, OpenGrants()).watch())
+        watching = asyncio.create_task(Notices(service, OpenGrants()).run())
         alarms = service.node.alarms
         while not alarms.of("mail-unsent"):
             await asyncio.sleep(0.01)

@@ -93,7 +93,7 @@ def test_a_sign_in_to_the_pages_is_noted_under_the_name_of_the_person(tmp_path: 
 def test_a_stopping_node_notes_the_last_sign_ins(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
         service = bench.provider
-        watching = asyncio.create_task(Noting(service).watch())
+        watching = asyncio.create_task(Noting(service).run())
         await asyncio.sleep(0)
         Sessions(service).with_roles("person-1f0c62b79a3d", "Ann", ("steward",))
         watching.cancel()

@@ -17,16 +17,13 @@ from founding import founded, with_tls
 import node.server
 from node.config import Config, load_config
 from node.errors import ConfigInvalid, Unavailable
-from node.exchange.approvals import Approver
 from node.http.app import make_app
 from node.operator import health
 from node.peers.tls import own_certificate
 from node.server import running, serve
-from node.shell.fetching import Fetching
 from node.shell.identity import mark_spent
 from node.shell.joining import NOBODY
 from node.shell.runtime import Node
-from node.shell.witnessed import Witnessed
 
 
 async def answers(config: Config, *paths: str) -> list[Any]:
@@ -84,29 +81,6 @@ def test_a_signal_counts_also_while_a_node_begins_anew(
     async def scene() -> None:
         async with asyncio.timeout(60):
             await serve(load_config(founded(tmp_path) / "node.toml"))
-
-    node_loop.run(scene())
-
-
-@pytest.mark.parametrize("work", [Fetching, Witnessed, Approver])
-def test_background_work_that_failed_begins_anew(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, work: type
-) -> None:
-    config = load_config(founded(tmp_path) / "node.toml")
-    again = asyncio.Event()
-    failures = [RuntimeError("a fault")]
-
-    async def watch(_: object) -> None:
-        if failures:
-            raise failures.pop()
-        again.set()
-
-    monkeypatch.setattr(node.server, "AGAIN_S", 0.0)
-    monkeypatch.setattr(work, "watch", watch)
-
-    async def scene() -> None:
-        async with running(config), asyncio.timeout(60):
-            await again.wait()
 
     node_loop.run(scene())
 

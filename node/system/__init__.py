@@ -1,0 +1,1 @@
+"""Operating system and event loop utilities that know nothing about the ledger."""
