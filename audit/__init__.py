@@ -19,7 +19,6 @@ It shares formats and contracts with the node, but no consensus or storage code.
     alerts     finds what stands out in these counts
     questions  answers auditors' questions in SQL over these tables
     listed     proves that an answer about readers is complete
-    index      keeps these tables in a node for its auditors
     reach      finds who can have seen which data, also through derived data
     graph      finds circles and irreplaceable providers in the sharing graph
     drawing    draws the sharing graph

@@ -28,9 +28,8 @@ class Question:
 
     parameters: names of the values that a person has to give. period: True if it is about events
     from $from_ms on and before $to_ms, False if about the current state. listed: True if complete
-    lists can prove its answer (`audit.listed`). items: True if it is about single exchanges, of
-    which a node's own tables (`audit.index`) have no rows. denials: True if of these it needs
-    denials alone, which those tables have. beyond: related facts that the ledger
+    lists can prove its answer (`audit.listed`). items: True if it needs all exchange items.
+    denials: True if it needs the items of denials only. beyond: related facts that the ledger
     does not have, and who has them.
     """
 
@@ -345,10 +344,6 @@ class Database:
     def set_time(self, time_ms: int) -> None:
         """Set the ledger's time, which questions about the near future use."""
         self._db.execute(f"SET VARIABLE now_ms = {time_ms}")
-
-    def empty(self, table: str) -> None:
-        """Remove all rows of a table."""
-        self._db.execute(f"TRUNCATE {table}")
 
     def add(self, rows: Mapping[str, Sequence[Row]]) -> None:
         """Add rows to tables. Raises Unanswerable if there are too many."""

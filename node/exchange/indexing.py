@@ -18,7 +18,6 @@ from threading import Event, Lock
 
 import structlog
 
-from audit.index import Behind
 from audit.proofs.build import Unprovable
 from audit.uses import (
     RECEIPTS_MAX,
@@ -63,7 +62,7 @@ from node.replica import ports
 from node.replica.ports import Alarm
 from node.shell.files import private_folder, write_whole
 from node.shell.identity import Author, Draft
-from node.shell.proving import CertifiedSnapshot, prover_of
+from node.shell.proving import CertifiedSnapshot, NotCertified, prover_of
 from node.shell.runtime import Node
 from node.shell.store.leveldb import SideStore, StateView
 from node.shell.threads import in_thread
@@ -112,7 +111,7 @@ _ANSWER: Decoder[tuple[OpenedTags | None, ...]] = Decoder(
     tuple[OpenedTags | None, ...], what="opened tags", bytes_max=ANSWER_BYTES_MAX
 )
 
-_FAILURES = (RpcError, PeerUnavailable, Unavailable, LedgerError, Behind, Unprovable)
+_FAILURES = (RpcError, PeerUnavailable, Unavailable, LedgerError, NotCertified, Unprovable)
 """Failures that need no trace in the log."""
 
 
@@ -455,7 +454,7 @@ class Indexing:
         """Write a proof that a provider's index lacks a use. Blocks.
 
         There is none if its nodes do not show what they have instead. Raises as `_extended`, and
-        Malformed, Behind, Unprovable.
+        Malformed, NotCertified, Unprovable.
         """
         view, own = self._node.view(), self._store(provider).get
         served_by = member(view, serving(view, provider))

@@ -10,7 +10,6 @@ from starlette.responses import JSONResponse
 
 from node.errors import NotCounted, Unavailable
 from node.http import (
-    audit,
     batches,
     bulk,
     catalog,
@@ -84,7 +83,6 @@ def make_routes(service: Service) -> FastAPI:
     )
     app.state.service = service
     app.state.steps = streams.Steps(service)
-    app.state.questions = anyio.CapacityLimiter(1)  # they have a thread of their own
     app.state.proofs = anyio.CapacityLimiter(1)
     app.state.harvests = harvest.Harvests()
     parts = (
@@ -97,7 +95,6 @@ def make_routes(service: Service) -> FastAPI:
         catalog,
         policies,
         emergencies,
-        audit,
         transparency,
         proofs,
         streams,

@@ -1,8 +1,8 @@
 """The OpenAPI document of the interface, from which clients are generated.
 
 The framework describes routes and models. This module adds and corrects the rest for generators:
-the token, one schema of problems for all answers, the form of a query, integer bounds as integers,
-and one path with its own parameters for each audit question.
+the token, one schema of problems for all answers, the form of a query, and integer bounds as
+integers.
 """
 
 import copy
@@ -10,8 +10,6 @@ from typing import Any
 
 from fastapi import FastAPI
 
-from audit.questions import QUESTIONS
-from node.http.audit import takes
 from node.http.problems import MEDIA_TYPE
 
 Schema = dict[str, Any]
@@ -91,7 +89,6 @@ PROBLEMS: dict[int | str, Schema] = {
 OPEN = ("/healthz", "/readyz")
 """Routes that need no token."""
 
-QUESTION = "/v1/audit/{question}"
 
 _BOUNDS = ("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum")
 
@@ -116,10 +113,6 @@ def describe(app: FastAPI) -> Schema:
         for operation in paths[path].values():
             operation["security"] = []
     paths["/catalogue"]["get"]["security"] = [{}, {"token": []}]
-    general = paths.pop(QUESTION)["get"]
-    for name, asked in QUESTIONS.items():
-        if not asked.items:
-            paths[QUESTION.format(question=name)] = {"get": _question(general, name)}
     _share_wait(described)
     _make_integers(described)
     return described
@@ -133,27 +126,6 @@ def _share_wait(described: Schema) -> None:
                 if each["name"] == "wait":
                     described["components"]["schemas"]["Wait"] = each["schema"] | {"title": "Wait"}
                     each["schema"] = {"$ref": "#/components/schemas/Wait"}
-
-
-def _question(general: Schema, name: str) -> Schema:
-    """Return the operation of one question, with only its own parameters. Those without a default
-    are required."""
-    asked = QUESTIONS[name]
-    operation = copy.deepcopy(general)
-    operation["operationId"] = f"audit_{name.replace('-', '_')}"
-    operation["summary"] = asked.meaning
-    taken = {*takes(asked), "offset", "limit", "proof"}
-    operation["parameters"] = [
-        each for each in operation["parameters"] if each["name"] in taken or each["in"] == "header"
-    ]
-    for each in operation["parameters"]:
-        each["required"] = each["name"] in asked.parameters and "default" not in each["schema"]
-        if each["required"]:  # the framework says that it may be null, as it is of other questions
-            each["schema"] = next(
-                (part for part in each["schema"].get("anyOf", ()) if part.get("type") != "null"),
-                each["schema"],
-            )
-    return operation
 
 
 def _make_integers(value: Any) -> None:

@@ -309,9 +309,6 @@ CATALOGUE = "/catalogue"
 STREAMS = ("/v1/events", "/v1/openings")
 """Routes whose answers last as long as their readers want."""
 
-QUESTIONS = "/v1/audit/"
-QUESTIONS_MAX = 3
-"""Limit of open questions below this path. The node answers one at a time."""
 
 LARGE_BYTES = 64 * 1024
 LARGE_MAX = 32
@@ -554,7 +551,6 @@ class Edge:
         self._departments = service.departments
         self._requests = Share("requests")
         self._reads = Share("reads")
-        self._questions = Share("questions")
         self._streams = Share("streams")
         self._large = Share("large bodies")
         self._forms = Share("forms")
@@ -696,8 +692,6 @@ class Edge:
         http = self._service.node.config.http
         if scope["path"] in STREAMS:
             share, places_max = self._streams, http.streams_max
-        elif scope["path"].startswith(QUESTIONS):
-            share, places_max = self._questions, QUESTIONS_MAX
         elif scope["method"] in ("GET", "HEAD"):
             share, places_max = self._reads, http.reads_max
         else:
@@ -885,8 +879,6 @@ def _stranger(scope: Scope) -> str:
 
 def _kind(scope: Scope) -> str:
     """Return the kind of a request, for measurements."""
-    if scope["path"].startswith(QUESTIONS):
-        return "audit"
     if scope["method"] in ("GET", "HEAD"):
         return "read"
     return "exchange" if scope["path"] == EXCHANGES else "write"

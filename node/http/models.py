@@ -525,35 +525,6 @@ class RecordPage(BaseModel):
     next: str | None
 
 
-class AuditQuestion(BaseModel):
-    """A question that auditors ask. takes: the names of its parameters."""
-
-    question: str
-    meaning: str
-    takes: list[str]
-
-
-class AuditAnswer(BaseModel):
-    """An answer as of the block at `height`, whose tree has `tree_size` leaves under `root`.
-
-    certified_height: the newest height that this node knows a certificate for. complete: why the
-    rows are complete. next: `offset` of the next rows, null at the end; rows of one height belong
-    together. proof: with `?proof=true`, the files that prove the whole answer, by name.
-    """
-
-    question: str
-    ledger_id: Hex32
-    height: int
-    tree_size: int
-    root: Hex32
-    time_ms: int
-    certified_height: int
-    complete: str
-    rows: list[dict[str, str | int | bool | None]]
-    next: int | None
-    proof: dict[str, str] | None
-
-
 class Readiness(BaseModel):
     """The readiness of a node: it takes part and knows a leader. healthy: no check has failed.
     waits_for: an obstacle, or null."""

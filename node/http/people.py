@@ -11,7 +11,6 @@ from typing import Any
 
 from anyio.to_thread import run_sync
 
-from audit.index import Behind
 from audit.proofs.build import Unprovable
 from audit.uses import LedgerUse, ShownUses, UnderGrant, use_at
 from contracts.calendars import DAY_MS
@@ -60,7 +59,7 @@ from node.http.routing import RouteGroup
 from node.http.service import Service
 from node.http.tokens import Token
 from node.peers.rpc import RpcError
-from node.shell.proving import CertifiedSnapshot, prover_of
+from node.shell.proving import CertifiedSnapshot, NotCertified, prover_of
 from node.shell.store.leveldb import StateView
 
 router = RouteGroup(prefix="/people", tags=["people"])
@@ -449,5 +448,5 @@ async def _proof(service: Service, offices: Sequence[_Office]) -> str | None:
     try:
         await newest_certified(service.node)
         return await run_sync(make, limiter=service.provider.showing.proofs)
-    except (Behind, Problem, Unprovable):
+    except (NotCertified, Problem, Unprovable):
         return None

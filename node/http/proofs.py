@@ -12,7 +12,6 @@ from typing import Annotated
 from anyio.to_thread import run_sync
 from fastapi import Query, Request, Response
 
-from audit.index import Behind
 from audit.proofs.build import Prover, Unprovable
 from node.http.access import Anybody, GrantPath, Reader, RecordPath, ServiceDep
 from node.http.media import BYTES_TYPE, answering
@@ -22,7 +21,7 @@ from node.http.reading import snapshot_of
 from node.http.routing import RouteGroup
 from node.http.service import Service
 from node.http.transparency import certified
-from node.shell.proving import CertifiedSnapshot, prover_of
+from node.shell.proving import CertifiedSnapshot, NotCertified, prover_of
 from node.shell.runtime import Node
 
 router = RouteGroup(tags=["proofs"])
@@ -88,7 +87,7 @@ async def _file(request: Request, make: Callable[[], bytes]) -> Response:
     """Answer with a proof file. Raises Problem."""
     try:
         data = await run_sync(make, limiter=request.app.state.proofs)
-    except Behind as error:
+    except NotCertified as error:
         raise Problem("busy", str(error), retry_after_ms=1_000) from None
     except Unprovable as error:
         raise Problem("not-found", f"{error}: {error.remedy}") from None
@@ -103,7 +102,7 @@ def _of_tree(service: Service, make: Make) -> bytes:
 
 
 def _of_state(service: Service, make: Make) -> bytes:
-    """Make a proof of the state, once the newest block is certified. Blocks. Raises Behind."""
+    """Prove the state once the newest block is certified. Blocks. Raises NotCertified."""
     state = CertifiedSnapshot(service.node)
     with state as reader:
         return make(prover_of(service.node, reader, state.certificate))

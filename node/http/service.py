@@ -4,7 +4,6 @@ import asyncio
 from dataclasses import dataclass, field
 
 from audit.alerts import Alert
-from audit.index import Index
 from node.config import Config
 from node.exchange.approvals import Approver
 from node.exchange.asking import PersonsQuestions
@@ -29,7 +28,7 @@ from node.shell.witnessed import Witnessed
 class Service:
     """The parts of a node that serve one department, joined in `node.server`.
 
-    The departments that a node hosts share its `node`, `health`, `witnessed`, `index`, `tallies`
+    The departments that a node hosts share its `node`, `health`, `witnessed`, `tallies`
     and `reloading`. All else is their own.
     guests: the departments that the node hosts; none for a guest. folder: the configuration in a
     guest's folder, as it was loaded last; None for the department that runs the node. reloading:
@@ -56,7 +55,6 @@ class Service:
     asking: PersonsQuestions
     witnessed: Witnessed
     tallies: Tallies | None = None
-    index: Index = field(default_factory=Index)
     reloading: asyncio.Lock = field(default_factory=asyncio.Lock)
     guests: tuple["Service", ...] = ()
     folder: Config | None = None

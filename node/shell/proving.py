@@ -4,7 +4,6 @@ import time
 from contextlib import ExitStack, closing
 
 from audit.forks import Readable
-from audit.index import Behind
 from audit.proofs.build import Prover
 from contracts.machine import parse_tip
 from ledger.checkpoints import Certificate
@@ -15,6 +14,10 @@ from node.shell.runtime import Node
 CERTIFIED_TRIES = 200
 CERTIFIED_PAUSE_S = 0.01
 """A node checks this many times, at this interval, whether its newest block is certified."""
+
+
+class NotCertified(Exception):
+    """The newest block was not certified in time. The caller may retry."""
 
 
 class CertifiedSnapshot:
@@ -29,7 +32,7 @@ class CertifiedSnapshot:
         self.certificate: Certificate | None = None
 
     def __enter__(self) -> StoreReader:
-        """Open the snapshot. Blocks. Raises Behind if the newest block stays uncertified."""
+        """Open the snapshot. Blocks. Raises NotCertified."""
         for _ in range(CERTIFIED_TRIES):
             reader = self._stack.enter_context(closing(self._node.store.snapshot()))
             tip, newest = reader.get(TIP_MARK), self._node.certificate
@@ -39,7 +42,7 @@ class CertifiedSnapshot:
             self._stack.close()
             self._node.certify_at_once()
             time.sleep(CERTIFIED_PAUSE_S)
-        raise Behind("the newest block is not certified")
+        raise NotCertified("the newest block is not certified")
 
     def __exit__(self, *_: object) -> None:
         self._stack.close()

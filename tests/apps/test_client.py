@@ -11,6 +11,7 @@ from pathlib import Path
 
 import httpx2
 import pytest
+from click.testing import CliRunner
 from concordat_client import (
     AsyncClient,
     Client,
@@ -30,6 +31,7 @@ from concordat_client.trust import Checkpoint
 
 from apps.developing import ADA, PURPOSE, Changing, Cutting, Developing, Leaderless, Losing
 from apps.verdicts import Comparison, flipped
+from cli.main import main
 from contracts.catalog import QueryRefused
 from ledger.genesis import parse_genesis_file
 
@@ -469,25 +471,20 @@ def test_files_are_given_as_paths_or_bytes(node: Developing, tmp_path: Path) -> 
     assert caught.value.code == "file-unreadable" and "as bytes" in caught.value.remedy
 
 
-def test_both_verifiers_agree_on_what_a_node_proves(node: Developing) -> None:
+def test_both_verifiers_agree_on_what_a_node_proves(node: Developing, tmp_path: Path) -> None:
     with client_of(node) as client:
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=ADA)
     comparison = Comparison(parse_genesis_file(node.genesis.read_bytes()))
-    questions = {"readers": {"dataset": "registry/residents"}, "timeline": {"grant": node.grant_id}}
-    for question, takes in questions.items():
-        asked = httpx2.get(
-            f"{node.url}/v1/audit/{question}",
-            params={"proof": "true", **takes},
-            headers={"Authorization": f"Bearer {node.token}"},
-            trust_env=False,
-            verify=False,
-        )
-        assert asked.status_code == 200, asked.text
-        files = asked.json()["proof"]
-        del files["voters.json"]
-        for text in files.values():
-            assert comparison.judge(text.encode())
-            for changed in flipped(text.encode(), random.Random(1), 200):
+    target = [node.url, "--token", node.token, "--genesis", str(node.genesis)]
+    questions = {"readers": "--dataset=registry/residents", "timeline": f"--grant={node.grant_id}"}
+    for question, option in questions.items():
+        folder = tmp_path / question
+        command = ["audit", "ask", question, *target, option, "--proof", str(folder)]
+        done = CliRunner().invoke(main, command)
+        assert done.exit_code == 0, done.output
+        for path in sorted(set(folder.iterdir()) - {folder / "voters.json"}):
+            assert comparison.judge(path.read_bytes())
+            for changed in flipped(path.read_bytes(), random.Random(1), 200):
                 assert not comparison.judge(changed)
     assert comparison.counts["accepted"] >= 4
 

@@ -5,7 +5,6 @@ import json
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Any
 
 import httpx2
@@ -14,8 +13,6 @@ import pytest
 from faults.load import offer, settled, verify, wait_for
 from founding import found_here
 
-from audit.proofs.check import check_proof
-from audit.questions import QUESTIONS
 from cli.demo.cluster import Cluster, Department, program, run
 from contracts.catalog import DatasetOffer, DatasetWithdraw, Description, Field
 from contracts.exchanges import QUERY_BYTES_MAX
@@ -179,8 +176,6 @@ def test_a_filter_that_can_fit_nothing_is_refused(cluster: Cluster) -> None:
         "/v1/records?department=nope": "nope is no department",
         "/v1/grants?provider=nope": "nope is no department",
         "/v1/datasets?publisher=nope": "nope is no department",
-        "/v1/audit/readers?dataset=a/b&grant=c": "query.grant: unknown here; known are dataset, ",
-        "/v1/audit/readers?dataset=a/b&from_ms=2&to_ms=1": "from_ms is after to_ms",
     }
     for path, said in wrong.items():
         refused = problem(ask(cluster["housing"], "GET", path), "invalid-request")
@@ -504,6 +499,14 @@ def test_the_description_names_every_status_that_is_answered(cluster: Cluster) -
     assert checked > 30
 
 
+def test_an_auditor_queries_a_copy_of_a_running_nodes_ledger(cluster: Cluster) -> None:
+    node = cluster["health"]
+    assert ask(node, "POST", "/v1/datasets", json=offer("audited")).status_code == 201
+    target = [node.url, "--token", node.tokens["auditor"], "--genesis", str(cluster.genesis)]
+    command = ("audit", "ask", "activity", *target, "--department", "health", "--as", "json")
+    assert "dataset.publish" in str(json.loads(run(program("concordat", *command)))["rows"])
+
+
 def test_an_audit_of_the_live_node_holds(cluster: Cluster) -> None:
     node = cluster["housing"]
     shown = run(
@@ -514,49 +517,6 @@ def test_an_audit_of_the_live_node_holds(cluster: Cluster) -> None:
         )
     )
     assert json.loads(shown)["holds"] is True
-
-
-def test_an_auditor_asks_the_node_what_the_command_asks_a_ledger(cluster: Cluster) -> None:
-    node = cluster["health"]
-    listed = ask(node, "GET", "/v1/audit/questions", role="auditor").json()
-    without_items = {name for name, question in QUESTIONS.items() if not question.items}
-    assert {entry["question"] for entry in listed} == without_items
-    for number in range(3):
-        asked = ask(node, "POST", "/v1/datasets", json=offer(f"asked-{number}"))
-        assert asked.status_code == 201, asked.text
-    given = {"dataset": "health/asked-0", "field": "id_number", "grant": "00" * 32, "days": "9"}
-    given |= {"department": "health", "actor": "demo-steward"}
-    for name, question in QUESTIONS.items():
-        options = {each: given[each] for each in question.parameters}
-        answer = ask(node, "GET", f"/v1/audit/{name}", role="auditor", params=options)
-        if question.items:
-            assert answer.status_code == 404, answer.text
-            continue
-        if "grant" in options:
-            problem(answer, "invalid-request")
-            assert f"there is no grant {given['grant']}" in answer.text
-            continue
-        assert answer.status_code == 200, answer.text
-        assert answer.json()["certified_height"] <= answer.json()["height"]
-    activity = {"department": "health", "limit": 2}
-    pages = [ask(node, "GET", "/v1/audit/activity", role="auditor", params=activity).json()]
-    while pages[-1]["next"] is not None:
-        further = activity | {"offset": pages[-1]["next"]}
-        pages.append(ask(node, "GET", "/v1/audit/activity", role="auditor", params=further).json())
-    rows = [row for shown in pages for row in shown["rows"]]
-    target = [node.url, "--token", node.tokens["auditor"], "--genesis", str(cluster.genesis)]
-    asking = ("audit", "ask", "activity", *target, "--department", "health", "--as", "json")
-    told = json.loads(run(program("concordat", *asking)))
-    assert len(pages) > 1 and rows == told["rows"]
-    assert pages[-1]["root"] == told["root"]
-    for role in ("app", "operator"):
-        problem(ask(node, "GET", "/v1/audit/unused", role=role), "wrong-role")
-    problem(ask(node, "GET", "/v1/audit/everything", role="auditor"), "not-found")
-    for wrong in ({}, {"dataset": "health/people", "from_ms": -1}):
-        refused = ask(node, "GET", "/v1/audit/readers", role="auditor", params=wrong)
-        problem(refused, "invalid-request")
-    wrong = {"days": "soon"}
-    problem(ask(node, "GET", "/v1/audit/expiring", role="auditor", params=wrong), "invalid-request")
 
 
 WANTED = ("provider", "dataset", "fields", "purpose", "description", "legal_basis")
@@ -663,8 +623,6 @@ def test_the_beginning_of_an_id_will_do_if_it_means_one_thing(cluster: Cluster) 
         assert grant_id in ask(node, "GET", f"/v1/{path}/{short}?consistent=true").text
     asked = {"reason": "enough"}
     assert ask(node, "POST", f"/v1/grants/{short}/suspend", json=asked).status_code == 200
-    timeline = ask(node, "GET", f"/v1/audit/timeline?grant={short}", role="auditor")
-    assert timeline.json()["rows"], timeline.text
     problem(ask(node, "GET", "/v1/grants/ffffffff"), "not-found")
 
 
@@ -690,46 +648,3 @@ def test_a_query_beyond_its_limit_is_refused_before_it_is_sent(cluster: Cluster)
     refused = problem(ask(node, "POST", "/v1/exchanges", json=wanted), "denied")
     assert verdict["code"] == refused["code"] == "query-refused" and not verdict["allowed"]
     assert verdict["detail"] == refused["detail"] and str(QUERY_BYTES_MAX) in refused["detail"]
-
-
-def test_an_answer_of_a_node_carries_what_proves_it_complete(
-    cluster: Cluster, tmp_path: Path
-) -> None:
-    node = cluster["health"]
-    grant_id = granted(cluster, "proved")
-    of = {"readers": {"dataset": "health/proved"}, "timeline": {"grant": grant_id}}
-    of |= {"emergencies": {}, "activity": {"department": "health"}}
-    genesis = parse_genesis_file(cluster.genesis.read_bytes())
-    proved: dict[str, dict[str, dict[str, Any]]] = {}
-    for question, given in of.items():
-        options = {"params": {**given, "proof": "true"}}
-        answer = ask(node, "GET", f"/v1/audit/{question}", role="auditor", **options)
-        assert answer.status_code == 200, answer.text
-        shown = answer.json()
-        assert shown["certified_height"] == shown["height"], "what is proved is certified"
-        proved[question] = {}
-        for name, text in shown["proof"].items():
-            if name.endswith(".note"):
-                checkpoint, _ = from_note(parse_note(text.encode()))
-                assert checkpoint.root.hex() == shown["root"]
-                (tmp_path / name).write_text(text, encoding="utf-8")
-            elif name != "voters.json":
-                found = check_proof(text.encode(), genesis, shown["proof"]["voters.json"].encode())
-                assert found.checkpoint.root.hex() == shown["root"]
-                proved[question][name] = found.facts
-    assert [entry["grant_id"] for entry in proved["readers"]["grants.json"]["grants"]] == [grant_id]
-    about = [entry["record_id"] for entry in proved["timeline"]["timeline.json"]["records"]]
-    assert len(about) == 2, "the request and its approval"
-    records = {f"record-{record_id}.json" for record_id in about}
-    assert set(proved["readers"]) == {"grants.json", f"receipts-{grant_id}.json"} | records
-    assert set(proved["emergencies"]) == {"emergencies.json"}
-    target = [node.url, "--token", node.tokens["auditor"]]
-    old = str(tmp_path / "checkpoint.note")
-    compared = run(program("concordat", "audit", "compare", old, *target, "--json"))
-    assert json.loads(compared)["relation"] in ("same", "prefix"), "the ledger goes on from there"
-    plain = ask(node, "GET", "/v1/audit/readers", role="auditor", params=of["readers"]).json()
-    assert plain["proof"] is None
-    missing = {"grant": "00" * 32, "proof": "true"}
-    problem(
-        ask(node, "GET", "/v1/audit/timeline", role="auditor", params=missing), "invalid-request"
-    )

@@ -1,14 +1,13 @@
 """Changes at a node that only its administrators see are noted on the ledger, by name."""
 
 import asyncio
-from contextlib import closing
 from pathlib import Path
 
 import pytest
+from support.audit_tables import query_ledger
 from test_openings import shown
 from test_refused_exchanges import Bench, run
 
-from audit.index import Index
 from node.console.sessions import Sessions
 from node.http.tokens import Tokens
 from node.operator import noting
@@ -26,10 +25,10 @@ def alone(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def noted(bench: Bench, looking: Noting) -> list[str]:
     """Let the node note its changes. Returns the things that the new records name."""
-    store, sql = bench.provider.node.store, "SELECT about FROM node_acts ORDER BY height"
+    node, sql = bench.provider.node, "SELECT about FROM node_acts ORDER BY height"
 
     def rows() -> list[str]:
-        return [about for (about,) in Index().ask(closing(store.snapshot()), sql, {})[0].rows]
+        return [about for (about,) in query_ledger(node, sql)]
 
     before = rows()
     await looking.note()
@@ -67,7 +66,7 @@ def test_a_token_that_was_used_between_two_looks_is_noted(tmp_path: Path) -> Non
     async def scene(bench: Bench) -> None:
         looking = Noting(bench.provider)
         await noted(bench, looking)
-        assert (await shown(bench, "/v1/audit/questions")).status_code == 200
+        assert (await shown(bench, "/v1/records")).status_code == 200
         name = f"auditor-{bench.put}"
         bench.provider.tokens.revoke(name)
         assert await noted(bench, looking) == [f"new and removed token {name} (auditor)"]
@@ -84,7 +83,7 @@ def test_a_sign_in_to_the_pages_is_noted_under_the_name_of_the_person(tmp_path: 
         assert await noted(bench, looking) == ["steward"]
         assert await noted(bench, looking) == [""]
         sql = "SELECT actor FROM node_acts WHERE act = 'signed-in'"
-        found = Index().ask(closing(service.node.store.snapshot()), sql, {})[0].rows
+        found = query_ledger(service.node, sql)
         assert [actor for (actor,) in found] == ["person-1f0c62b79a3d"]
 
     run(tmp_path, scene)
@@ -99,7 +98,7 @@ def test_a_stopping_node_notes_the_last_sign_ins(tmp_path: Path) -> None:
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
         sql = "SELECT actor FROM node_acts WHERE act = 'signed-in'"
-        found = Index().ask(closing(service.node.store.snapshot()), sql, {})[0].rows
+        found = query_ledger(service.node, sql)
         assert [actor for (actor,) in found] == ["person-1f0c62b79a3d"]
 
     run(tmp_path, scene)

@@ -5,6 +5,7 @@ from pathlib import Path
 import httpx2
 import msgspec
 import pytest
+from support.audit_tables import query_ledger
 from test_refused_exchanges import ONE, TWO, Bench, Row, run
 
 from audit.openings import Opening, parse_openings
@@ -110,11 +111,10 @@ def test_a_look_at_people_is_on_the_ledger_before_anything_is_shown(tmp_path: Pa
         assert (await shown(bench, path, role="steward")).status_code == 200
         who = f"steward-{bench.put}"
         height = bench.provider.node.events.certified_height
-        acts = (await shown(bench, "/v1/audit/node-acts")).json()["rows"]
-        [act] = [each for each in acts if each["act"] != "node-changed"]
-        assert act["height"] <= height and (act["department"], act["actor"]) == ("registry", who)
-        assert (act["act"], act["about"]) == ("queries-shown", grant_id)
-        assert act["reason"] == "yearly audit"
+        sql = "SELECT height, department, actor, act, about, reason FROM node_acts"
+        [act] = query_ledger(bench.provider.node, f"{sql} WHERE act != 'node-changed'")
+        assert act[0] <= height
+        assert act[1:] == ("registry", who, "queries-shown", grant_id, "yearly audit")
 
     run(tmp_path, scene)
 

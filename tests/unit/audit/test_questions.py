@@ -1,8 +1,6 @@
 """`audit.tables` and `audit.questions`: what auditors ask, answered from the ledger alone."""
 
 import json
-from collections.abc import Iterator
-from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -16,9 +14,7 @@ from recorded import grant_request
 from sharing_network import Network, make_network
 from vectors.proof_files import golden_branch, left_out_proof
 
-from audit import index as indexing
 from audit import tables as making
-from audit.index import Behind, Index
 from audit.proofs.check import check_proof
 from audit.questions import ALWAYS, QUESTIONS, Database, Unanswerable
 from audit.sources.archived import ArchiveFolder, WithArchives
@@ -262,98 +258,12 @@ def test_a_verification_counts_the_attachments_that_are_missing(
         assert report.holds and said in str(report.steps["leaves"])
 
 
-def test_a_nodes_own_tables_count_denials_without_items(
-    archived: tuple[World, Path, Path],
-) -> None:
-    _, data, _ = archived
-    with DirectorySource(data) as source, Index().as_of(nullcontext(source)) as indexed:
-        assert "the exchanges in 1 records" in QUESTIONS["refused"].lack(indexed.tables)
-        assert QUESTIONS["readers"].lack(indexed.tables) == ""
-
-
-# A node's tables, which grow.
-
-
-def asked(index: Index, world: World, name: str, **given: str) -> list[tuple[object, ...]]:
-    parameters = (PERIOD if QUESTIONS[name].period else {}) | given
-    answer, tip = index.ask(nullcontext(world.branch), QUESTIONS[name].sql, parameters)
-    assert tip == world.branch.replay.tip
-    return answer.rows
-
-
-GIVEN = {
-    "dataset": "health/vaccinations",
-    "field": "name",
-    "department": "health",
-    "actor": "tester",
-    "days": "2",
-}
-
-
-def test_a_growing_index_answers_as_tables_made_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(indexing, "SLICE_LEAVES", 3)
-    world = make_world()
-    index = Index()
-    for step in range(3):
-        given = GIVEN | {"grant": world.used.hex()}
-        tables = make_tables(world.branch, world.branch.genesis)
-        with Database(tables) as database:
-            for name, question in QUESTIONS.items():
-                if question.items:
-                    continue  # an index has no rows of single exchanges
-                wanted = {each: given[each] for each in question.parameters}
-                period = PERIOD if question.period else {}
-                expected = database.ask(question.sql, period | wanted).rows
-                assert asked(index, world, name, **wanted) == expected, name
-        deny(world, step)
-
-
 def deny(world: World, number: int) -> None:
     """Health refuses three requests in another block."""
     denial = Denial(bytes([number]) * 32, "housing", bytes(32), "grant-revoked", 3)
     items = (encode(denial),)
     body = Denials((Line(world.used, 1, items_root(items)),))
     world.branch.block(world.record("health", "exchange.denials", body, items=items))
-
-
-def test_a_long_ledger_is_read_in_several_questions(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(indexing, "INDEXED_MAX", 8)
-    index = Index()
-    assert 16 < world.branch.checkpoint.tree_size <= 24
-    for read in (8, 16):
-        with pytest.raises(Behind, match=f"^{read} of"):
-            asked(index, world, "official", actor="tester")
-    assert len(asked(index, world, "official", actor="tester")) == 11
-
-
-def test_a_ledger_without_a_block_is_not_answered_for() -> None:
-    with pytest.raises(Behind, match="no block"):
-        Index().ask(nullcontext(Empty()), "SELECT 1", {})
-
-
-def test_a_failure_leaves_no_rows_behind(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    index = Index()
-    whole = len(asked(index, world, "official", actor="tester"))
-    index = Index()
-    with monkeypatch.context() as patched:
-        patched.setattr(Database, "set_time", failing)
-        with pytest.raises(OSError, match="disk"):
-            asked(index, world, "official", actor="tester")
-    assert len(asked(index, world, "official", actor="tester")) == whole
-
-
-def failing(*_: object) -> None:
-    raise OSError(28, "the disk is full")
-
-
-class Empty:
-    def get(self, key: bytes) -> bytes | None:
-        return None
-
-    def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        yield from ()
 
 
 # Commands.

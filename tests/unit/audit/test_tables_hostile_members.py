@@ -1,6 +1,5 @@
 """What one member writes leaves the answers about all others as they are."""
 
-from contextlib import nullcontext
 from pathlib import Path
 
 import duckdb
@@ -10,7 +9,6 @@ from recorded import RIGHT
 from sharing_network import Network
 
 from audit.gaps import reconcile
-from audit.index import Index
 from audit.questions import ALWAYS, QUESTIONS, Database
 from audit.subjects import recount
 from audit.tables import make_tables
@@ -88,8 +86,6 @@ def test_any_text_comes_into_the_tables_as_it_is(text: str) -> None:
     with Database(make_tables(network.branch, network.branch.genesis)) as database:
         assert database.ask("SELECT title FROM datasets").rows == [(text,), ("Lines",)]
         assert database.ask("SELECT actor FROM records").rows == [(text,), ("tester",)]
-    answer, _ = Index().ask(nullcontext(network.branch), "SELECT title FROM datasets", {})
-    assert answer.rows == [(text,), ("Lines",)]
 
 
 def test_a_limit_as_large_as_can_be_leaves_over_used_grants_to_be_found(network: Network) -> None:

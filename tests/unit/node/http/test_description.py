@@ -9,7 +9,6 @@ from typing import Any
 import httpx2
 from interface import APP, DESCRIBED
 
-from audit.questions import QUESTIONS
 from node.http.description import OPEN
 
 OPERATIONS: dict[str, dict[str, Any]] = {
@@ -57,16 +56,6 @@ def test_an_address_says_which_methods_it_takes() -> None:
 
 def test_bounds_are_exact_integers() -> None:
     assert "e+" not in json.dumps(DESCRIBED) and "9223372036854775808" in json.dumps(DESCRIBED)
-
-
-def test_each_audit_question_has_a_path_with_what_it_takes() -> None:
-    for name, asked in QUESTIONS.items():
-        if asked.items:
-            assert f"get /v1/audit/{name}" not in OPERATIONS
-            continue
-        parameters = OPERATIONS[f"get /v1/audit/{name}"]["parameters"]
-        required = {each["name"] for each in parameters if each["required"]}
-        assert required == set(asked.parameters) - {"days"}, name
 
 
 def test_every_reference_leads_to_a_schema() -> None:

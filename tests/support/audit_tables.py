@@ -1,0 +1,16 @@
+"""SQL queries on the ledger of a node that runs in the test's process."""
+
+from contextlib import closing
+from typing import Any
+
+from audit.questions import Database
+from audit.tables import make_tables
+from node.shell.runtime import Node
+
+
+def query_ledger(node: Node, sql: str) -> list[tuple[Any, ...]]:
+    """Build the audit tables from a snapshot of the node's store, and return the query's rows."""
+    with closing(node.store.snapshot()) as snapshot:
+        tables = make_tables(snapshot, node.genesis)
+    with Database(tables) as database:
+        return database.ask(sql).rows
