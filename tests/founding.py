@@ -7,6 +7,7 @@ which takes a moment.
 
 import time
 from collections.abc import Collection, Mapping, Sequence
+from functools import cache
 from hashlib import sha256
 from pathlib import Path
 from shutil import copy
@@ -98,9 +99,10 @@ def found_here(
             )
 
 
+@cache
 def recovery_of(name: str) -> RecoveryKey:
-    """Return the recovery key that a department of such a cluster has in its safe."""
-    return RecoveryKey(sha256(name.encode()).digest())
+    """Return the recovery key of a department, which is the same throughout this process."""
+    return RecoveryKey.draw()
 
 
 def founded(folder: Path) -> Path:

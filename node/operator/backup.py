@@ -23,16 +23,17 @@ import os
 import shutil
 import tarfile
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import IO, Annotated, BinaryIO, cast
+from typing import IO, Annotated, BinaryIO
 
 import msgspec
 from msgspec import Meta
+from pyrage import x25519
 
 from audit.sources.leveldb_files import drop_foreign_tables, read_live
 from contracts.consortium import genesis_state
@@ -48,7 +49,7 @@ from node.errors import (
     Unavailable,
 )
 from node.exchange.vault import Vault, check_vault_there
-from node.operator.age import FAMILY, SealedReader, SealedWriter
+from node.operator.age import MAGIC, decrypt_stream, encrypt_stream
 from node.operator.checks import BACKUP_FILE
 from node.operator.recovery import RecoveryKey, parse_recipient
 from node.operator.renewal import described, moved, proposal_for
@@ -168,17 +169,18 @@ def _check_target(target: Path) -> None:
     """Check that a file that is to be replaced is a backup. Raises ConfigInvalid, Unavailable."""
     try:
         with target.open("rb") as file:
-            begins = file.read(len(FAMILY))
+            begins = file.read(len(MAGIC))
     except FileNotFoundError:
         return
     except OSError as error:
         raise unavailable(error, target) from None
-    if begins != FAMILY:
+    if begins != MAGIC:
         raise ConfigInvalid(f"{target} is no backup", remedy="Name another file for the backup.")
 
 
-def _write(file: BinaryIO, made: Backup, vault: Iterable[Path], recipient: bytes) -> None:
-    sealed = SealedWriter(file, recipient)
+def _write(
+    file: BinaryIO, made: Backup, vault: Iterable[Path], recipient: x25519.Recipient
+) -> None:
     about = {
         "version": VERSION,
         "department": made.department,
@@ -189,14 +191,16 @@ def _write(file: BinaryIO, made: Backup, vault: Iterable[Path], recipient: bytes
     small = {"backup.json": json.dumps(about).encode(), "secret.key": made.secret.hex().encode()}
     for name, content in made.files.items():
         small[f"outside{name}" if name.startswith("/") else f"files/{name}"] = content
-    with tarfile.open(fileobj=cast("IO[bytes]", sealed), mode="w|") as archive:
+    with (
+        encrypt_stream(file, recipient) as stream,
+        tarfile.open(fileobj=stream, mode="w|") as archive,
+    ):
         for name, content in small.items():
             archive.addfile(_member(name, len(content), made), BytesIO(content))
         for path in vault:
             with path.open("rb") as table:
                 size = os.fstat(table.fileno()).st_size
                 archive.addfile(_member(_VAULT + path.name, size, made), table)
-    sealed.finish()
 
 
 def _member(name: str, size: int, made: Backup) -> tarfile.TarInfo:
@@ -362,14 +366,15 @@ def read_backup(file: BinaryIO, key: RecoveryKey) -> Backup:
     """
     parts: dict[str, bytes] = {}
     vault_bytes = 0
-    for name, part in _parts(file, key):
-        if name.startswith(_VAULT):
-            while block := part.read(FILES_BYTES_MAX):
-                vault_bytes += len(block)
-            continue
-        parts[name] = part.read(FILES_BYTES_MAX)
-        if name == "backup.json":
-            about = _about(parts[name])
+    with closing(_parts(file, key)) as members:
+        for name, part in members:
+            if name.startswith(_VAULT):
+                while block := part.read(FILES_BYTES_MAX):
+                    vault_bytes += len(block)
+                continue
+            parts[name] = part.read(FILES_BYTES_MAX)
+            if name == "backup.json":
+                about = _about(parts[name])
     files = {
         name.removeprefix("files/").removeprefix("outside"): content
         for name, content in parts.items()
@@ -426,15 +431,14 @@ class _PartHeader(tarfile.TarInfo):
         return member
 
 
-def _parts(file: BinaryIO, key: RecoveryKey) -> Iterator[tuple[str, IO[bytes]]]:
+def _parts(file: BinaryIO, key: RecoveryKey) -> Generator[tuple[str, IO[bytes]], None, None]:
     """Yield the files in a backup by name, and then read to its end."""
-    file.seek(0)
-    sealed = SealedReader(file, key.secret)
     files_bytes = 0
     try:
-        with tarfile.open(
-            fileobj=cast("IO[bytes]", sealed), mode="r|", tarinfo=_PartHeader
-        ) as archive:
+        with (
+            decrypt_stream(file, key.identity) as stream,
+            tarfile.open(fileobj=stream, mode="r|", tarinfo=_PartHeader) as archive,
+        ):
             for member in archive:
                 part = archive.extractfile(member) if _is_part(member) else None
                 if part is None:
@@ -446,8 +450,6 @@ def _parts(file: BinaryIO, key: RecoveryKey) -> Iterator[tuple[str, IO[bytes]]]:
                 yield member.name, part
     except tarfile.TarError:
         raise BackupDamaged(_NONE) from None
-    while sealed.read(FILES_BYTES_MAX):
-        pass
 
 
 def _is_part(member: tarfile.TarInfo) -> bool:
@@ -650,10 +652,11 @@ def _write_vault(file: BinaryIO, key: RecoveryKey, spool: Path) -> None:
     folder = spool / "vault"
     private_folder(folder)
     try:
-        for name, part in _parts(file, key):
-            if name.startswith(_VAULT):
-                with replaced(folder / Path(name).name, mode=0o600) as target:
-                    shutil.copyfileobj(part, target)
+        with closing(_parts(file, key)) as members:
+            for name, part in members:
+                if name.startswith(_VAULT):
+                    with replaced(folder / Path(name).name, mode=0o600) as target:
+                        shutil.copyfileobj(part, target)
     except OSError as error:
         raise unavailable(error, folder) from None
 

@@ -9,22 +9,24 @@ import subprocess
 import sys
 import tarfile
 import threading
+import tracemalloc
 from io import BytesIO
 from pathlib import Path
-from typing import IO, Any, cast
+from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
 from faults.load import wait_for
 from founding import founded, recovery_of
-from machine import needs_root
+from machine import needs_root, needs_tool
 
 from node.__main__ import main
 from node.config import load_config
+from node.errors import BackupCutOff, BackupDamaged
 from node.exchange.vault import Provided, Vault
 from node.http.tokens import Tokens
 from node.operator import backup as backups
-from node.operator.age import SealedWriter
+from node.operator.age import HEADER_BYTES_MAX, MAGIC, decrypt_stream, encrypt_stream
 from node.operator.recovery import RecoveryKey, parse_recipient
 from node.shell.identity import Identity, identity_for_vault, load_identity
 from node.shell.store.leveldb import LevelStore
@@ -166,7 +168,7 @@ def test_a_file_that_does_not_open_says_why(node: Path, tmp_path: Path) -> None:
     for size in (0, 10, payload - 20, payload + 100, len(whole) - 1, payload + 16 + 65_552):
         if size < len(whole):
             assert "the backup is cut off" in fault(whole[:size]), size
-    for place in (0, 30, 60, 120, 200, payload - 10, payload + 30, len(whole) - 1):
+    for place in (0, 30, 60, 120, payload - 20, payload - 10, payload + 30, len(whole) - 1):
         flipped = bytearray(whole)
         flipped[place] ^= 1
         assert "damaged" in fault(bytes(flipped)), place
@@ -174,8 +176,60 @@ def test_a_file_that_does_not_open_says_why(node: Path, tmp_path: Path) -> None:
     assert "of a newer version: its format is" in fault(whole.replace(b"/v1", b"/v2", 1))
     other = RecoveryKey.draw()
     shown = fault(whole, other.for_paper())
-    assert f"for another key: {recovery_of('housing').recipient}" in shown
-    assert "checksum" in fault(whole, PAPER.replace("Q", "P", 1))
+    assert f"for another key: it is not encrypted for {other.recipient}" in shown
+    assert "checksum" in fault(whole, PAPER[:-1] + ("P" if PAPER[-1] == "Q" else "Q"))
+    assert "header is too long" in fault(MAGIC + b"v1\n-> " + b"a" * HEADER_BYTES_MAX)
+
+
+def test_backups_are_interchangeable_with_the_age_program(node: Path, tmp_path: Path) -> None:
+    needs_tool("age", "tar")
+    identity = tmp_path / "key.txt"
+    identity.write_text(PAPER.replace(" ", ""))
+    archive = subprocess.check_output(["age", "-d", "-i", identity, backed_up(node)])
+    names = subprocess.check_output(["tar", "tf", "-"], input=archive).decode().splitlines()
+    assert {"backup.json", "secret.key", "files/node.toml", "vault/CURRENT"} <= set(names)
+
+    file, recipient = tmp_path / "encrypted-by-age", recovery_of("housing").recipient
+    subprocess.run(["age", "-r", recipient, "-o", file], input=archive, check=True)
+    done("restore", file, tmp_path / "new")
+
+
+def test_large_files_are_streamed_and_authenticated_to_the_end(tmp_path: Path) -> None:
+    key, block = recovery_of("housing"), bytes(2**20)
+    with (tmp_path / "large").open("w+b") as file:
+        tracemalloc.start()
+        try:
+            with encrypt_stream(file, parse_recipient(key.recipient)) as stream:
+                for _ in range(32):
+                    stream.write(block)
+            with decrypt_stream(file, key.identity) as stream:
+                assert sum(map(len, iter(lambda: stream.read(len(block)), b""))) == 32 * len(block)
+            assert tracemalloc.get_traced_memory()[1] < 8 * len(block)
+        finally:
+            tracemalloc.stop()
+        file.truncate(file.seek(0, os.SEEK_END) - 65_552)  # exactly one chunk
+        with pytest.raises(BackupCutOff), decrypt_stream(file, key.identity):
+            pass
+        file.seek(len(block))
+        file.write(bytes(16))
+        with pytest.raises(BackupDamaged), decrypt_stream(file, key.identity):
+            pass
+
+
+@pytest.mark.parametrize(("size", "capacity"), [(10, 0), (2**20, 100_000), (2**20 + 10, 2**20 + 9)])
+def test_a_failed_write_is_reported_with_its_errno(size: int, capacity: int) -> None:
+    """pyrage ignores an error in its final write, which would leave a truncated backup."""
+
+    class FullDisk(BytesIO):
+        def write(self, data: Any) -> int:
+            if self.tell() + len(data) > capacity:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            return super().write(data)
+
+    recipient = parse_recipient(recovery_of("housing").recipient)
+    with pytest.raises(OSError) as raised, encrypt_stream(FullDisk(), recipient) as stream:
+        stream.write(bytes(size))
+    assert raised.value.errno == errno.ENOSPC
 
 
 def sparse(name: str, size: int) -> tuple[tarfile.TarInfo, bytes]:
@@ -223,7 +277,7 @@ def linked(name: str) -> tuple[tarfile.TarInfo, bytes]:
 def test_a_forged_backup_is_refused(
     node: Path, tmp_path: Path, member: tarfile.TarInfo, content: bytes
 ) -> None:
-    """A forger needs only the recipient, which each backup names."""
+    """A forger needs only the recipient, which is a public key."""
     file = forged(node, {}, (member, content))
     assert "the backup is damaged" in refused("restore", file, tmp_path / "new")
     assert not (tmp_path / "new").exists()
@@ -233,8 +287,10 @@ def forged(node: Path, changed: dict[str, bytes], *more: tuple[tarfile.TarInfo, 
     """Return a backup with other contents of some parts, and with more members."""
     key, file = recovery_of("housing"), node.parent / "forged"
     with backed_up(node).open("rb") as genuine, file.open("wb") as target:
-        sealed = SealedWriter(target, parse_recipient(key.recipient))
-        with tarfile.open(fileobj=cast("IO[bytes]", sealed), mode="w|") as archive:
+        with (
+            encrypt_stream(target, parse_recipient(key.recipient)) as stream,
+            tarfile.open(fileobj=stream, mode="w|") as archive,
+        ):
             parts = [
                 (tarfile.TarInfo(name), changed.get(name, part.read()))
                 for name, part in backups._parts(genuine, key)
@@ -242,7 +298,6 @@ def forged(node: Path, changed: dict[str, bytes], *more: tuple[tarfile.TarInfo, 
             for member, content in [*parts, *more]:
                 member.size = len(content)
                 archive.addfile(member, BytesIO(content))
-        sealed.finish()
     return file
 
 
@@ -274,7 +329,7 @@ def test_a_configuration_that_names_a_file_among_the_keys_gets_no_backup(node: P
 
 def test_a_backup_of_the_first_version_opens(project: Path, tmp_path: Path) -> None:
     with (project / "tests" / "vectors" / "housing.backup").open("rb") as file:
-        key = recovery_of("housing")
+        key = RecoveryKey.read((project / "tests" / "vectors" / "housing.identity").read_text())
         held = backups.read_backup(file, key)
         spool = tmp_path / "spool"
         backups._write_vault(file, key, spool)
