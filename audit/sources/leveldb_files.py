@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import cramjam
 import google_crc32c
 
 from audit.sources.regular import Irregular, read_regular
@@ -34,6 +35,9 @@ FOOTER_BYTES = 48
 TRAILER_BYTES = 5
 MAGIC = 0xDB4775248B80FB57
 _MASK = 0xA282EAD8
+
+SNAPPY_RATIO_MAX = 22
+"""Upper bound of Snappy's compression ratio: a copy element of 3 bytes yields at most 64."""
 
 FULL, FIRST, MIDDLE, LAST = 1, 2, 3, 4
 ENDS_WITHIN = "the log ends within a record: it was cut, or its writer was killed"
@@ -322,37 +326,18 @@ def _content(data: bytes, handle: tuple[int, int]) -> bytes:
     block, kind = data[offset : offset + size], data[offset + size]
     if kind > 1:
         raise _Broken(f"a block is compressed in the unknown way {kind}")
-    return _unsnapped(block) if kind else block
+    return _decompress(block) if kind else block
 
 
-def _unsnapped(data: bytes) -> bytes:
-    """Decompress Snappy. LevelDB's package does not offer it."""
-    size, place = _varint(data, 0)
-    found = bytearray()
-    while place < len(data):
-        tag, place = data[place], place + 1
-        length = (tag >> 2) + 1
-        if tag & 3 == 0:
-            if length > 60:
-                end = place + length - 60
-                length, place = int.from_bytes(data[place:end], "little") + 1, end
-            found += data[place : place + length]
-            place += length
-            continue
-        if tag & 3 == 1:
-            length = (tag >> 2 & 7) + 4
-            back = (tag >> 5) << 8 | data[place]
-            place += 1
-        else:
-            end = place + (2 if tag & 3 == 2 else 4)
-            back, place = int.from_bytes(data[place:end], "little"), end
-        if not 0 < back <= len(found):
-            raise _Broken("a copy begins before its block")
-        part = found[-back:][:length]
-        found += (part * (length // len(part) + 1))[:length]
-    if len(found) != size:
-        raise _Broken(f"a block has {len(found)} bytes, not {size}")
-    return bytes(found)
+def _decompress(block: bytes) -> bytes:
+    try:
+        # The declared size is untrusted, and cramjam allocates it before it decodes anything.
+        size = cramjam.snappy.decompress_raw_len(block)
+        if size > min(SNAPPY_RATIO_MAX * len(block), FILE_BYTES_MAX):
+            raise _Broken(f"a compressed block of {len(block)} bytes declares {size} bytes")
+        return bytes(cramjam.snappy.decompress_raw(block))
+    except cramjam.DecompressionError as error:
+        raise _Broken(f"a block cannot be decompressed: {error}") from None
 
 
 def _handle(data: bytes, place: int) -> tuple[tuple[int, int], int]:
