@@ -1,21 +1,26 @@
-"""Checks of segments in parallel: in processes on this machine's cores, or on a Dask cluster.
+"""Parallel verification of segments, in local processes or on a Dask cluster.
 
-Both run `audit.segments.judge_bytes`, so both give the same result. Segments travel as bytes. The
-results are a hundred times smaller.
+Both submit `audit.segments.judge_bytes` to a `concurrent.futures.Executor`, so both give the same
+result. Segments are sent as bytes; the results are about a hundred times smaller.
 """
 
 import gc
 import logging
+import multiprocessing
 import os
 import re
-import subprocess
-import sys
+import signal
 from collections.abc import Callable
-from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
-from threading import local
+from concurrent.futures import (
+    BrokenExecutor,
+    CancelledError,
+    Executor,
+    Future,
+    ProcessPoolExecutor,
+)
+from threading import Thread
 from typing import Any
 
-from audit.judging import read_frame, write_frame
 from audit.segments import (
     JudgedSegment,
     Segment,
@@ -62,17 +67,47 @@ def _cores() -> int:
     return os.cpu_count() or 1
 
 
-class Cores:
-    """Checker of segments on several cores. Use as a context manager.
+def _submit(executor: Executor, segment: Segment) -> Future[bytes]:
+    return executor.submit(judge_bytes, segment_bytes(segment))
 
-    A thread for each process gives it one segment at a time.
+
+def _initialize_worker() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C
+    Thread(target=_exit_with_parent, daemon=True).start()
+    gc.freeze()
+
+
+def _exit_with_parent() -> None:
+    # A pool's workers would otherwise wait forever after their parent is killed.
+    parent = multiprocessing.parent_process()
+    assert parent is not None
+    parent.join()
+    os._exit(1)
+
+
+def _pool_failed(error: Exception) -> Unjudged:
+    if isinstance(error, OSError):
+        return Unjudged(
+            f"worker processes cannot be started: {error}",
+            "Check the limits on processes and open files, and that /dev/shm is writable.",
+        )
+    return Unjudged(
+        "a worker process terminated unexpectedly, possibly out of memory",
+        "Free some memory, or let the command run on fewer cores (on Linux: `taskset`).",
+    )
+
+
+class Cores:
+    """Verifies segments in a pool of local processes. Use as a context manager.
+
+    The first `SEGMENTS_ALONE` segments are verified in this process, so a small ledger starts no
+    pool. Workers import the main module, which therefore needs a `__name__ == "__main__"` guard.
     """
 
     def __init__(self, processes: int | None = None) -> None:
         """processes: ≥ 1, by default one for each core that this process may use."""
-        self._threads = ThreadPoolExecutor(processes or _cores())
-        self._mine = local()
-        self._started: list[subprocess.Popen[bytes]] = []
+        self._processes = processes or _cores()
+        self._executor: Executor | None = None
         self._alone = SEGMENTS_ALONE
         self._garbage = gc.get_threshold()
 
@@ -82,49 +117,33 @@ class Cores:
 
     def __exit__(self, *_: object) -> None:
         gc.set_threshold(*self._garbage)
-        self._threads.shutdown(cancel_futures=True)
-        for process in self._started:
-            process.communicate()
-
-    @property
-    def processes(self) -> int:
-        """The number of started processes."""
-        return len(self._started)
+        if self._executor is not None:
+            self._executor.shutdown(cancel_futures=True)
 
     def __call__(self, segment: Segment) -> Callable[[], JudgedSegment]:
-        """Start the check of a segment."""
+        """Start verifying a segment, and return a function that waits for the result.
+
+        Raises:
+            Unjudged: A worker died or cannot be started. The returned function raises it too.
+        """
         if self._alone:
             self._alone -= 1
             return judge_at_once(segment)
-        result: Future[bytes] = self._threads.submit(self._judge, segment_bytes(segment))
-        return lambda: parse_judged(result.result())
-
-    def _judge(self, data: bytes) -> bytes:
-        process = getattr(self._mine, "process", None)
-        if process is None:
-            process = self._mine.process = self._start()
-        assert process.stdin is not None and process.stdout is not None
         try:
-            write_frame(process.stdin, data)
-            judged = read_frame(process.stdout)
-        except OSError:
-            judged = None
-        if judged is None:
-            raise Unjudged(
-                "a judging process ended: out of memory, perhaps",
-                "Free some memory, or let the command run on fewer cores (on Linux: `taskset`).",
-            )
-        return judged
+            if self._executor is None:
+                # Not "fork": this process has threads and an open LevelDB.
+                context = multiprocessing.get_context("spawn")
+                self._executor = ProcessPoolExecutor(self._processes, context, _initialize_worker)
+            future = _submit(self._executor, segment)
+        except (BrokenExecutor, OSError) as error:
+            raise _pool_failed(error) from None
+        return lambda: parse_judged(self._result(future))
 
-    def _start(self) -> "subprocess.Popen[bytes]":
-        process = subprocess.Popen(
-            [sys.executable, "-m", "audit.judging"],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            env=os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
-        )
-        self._started.append(process)
-        return process
+    def _result(self, future: Future[bytes]) -> bytes:
+        try:
+            return future.result()
+        except BrokenExecutor as error:
+            raise _pool_failed(error) from None
 
 
 class DaskCluster:
@@ -163,6 +182,7 @@ class DaskCluster:
             raise Unjudged(
                 f"the Dask scheduler at {address} has no worker", _CLUSTER_REMEDY
             ) from None
+        self._executor: Executor = self._client.get_executor(pure=False)
 
     def __enter__(self) -> "DaskCluster":
         return self
@@ -172,23 +192,21 @@ class DaskCluster:
 
     def __call__(self, segment: Segment) -> Callable[[], JudgedSegment]:
         """Start the check of a segment."""
-        started = self._client.submit(judge_bytes, segment_bytes(segment), pure=False)
-        return lambda: parse_judged(self._result(started))
+        future = _submit(self._executor, segment)
+        return lambda: parse_judged(self._result(future))
 
-    def _result(self, started: Any) -> bytes:
+    def _result(self, future: Future[bytes]) -> bytes:
         """Wait for a worker's result. Raises Unjudged if no worker is left."""
         try:
             while True:
                 try:
-                    found: bytes = started.result(timeout=CLUSTER_PAUSE_S)
+                    return future.result(timeout=CLUSTER_PAUSE_S)
                 except TimeoutError:
                     if not self._client.nthreads():
                         raise Unjudged(
                             f"no worker of the Dask cluster at {self._address} is left",
                             _CLUSTER_REMEDY,
                         ) from None
-                else:
-                    return found
         except self._lost as error:
             raise Unjudged(
                 f"the Dask cluster at {self._address} failed: {error or type(error).__name__}",

@@ -1,7 +1,11 @@
 """`audit.segments` and `audit.workers`: one function, the same answer wherever it runs."""
 
 import gc
+import multiprocessing
 import os
+import signal
+import subprocess
+import sys
 
 import pytest
 from branches import Branch
@@ -70,7 +74,7 @@ def test_processes_find_what_one_function_finds(branch: Branch) -> None:
     with Cores(2) as judge:
         assert audited(branch, judge).holds
         found = audited(bad, judge)
-        assert 1 <= judge.processes <= 2
+        assert 1 <= len(multiprocessing.active_children()) <= 2
     assert found == audited(bad, judge_at_once)
     assert [finding.code for finding in found.findings] == ["bad-signature", "wrong-block"]
 
@@ -86,9 +90,26 @@ def test_the_garbage_collector_looks_as_often_afterwards_as_before() -> None:
 def test_a_process_that_ends_is_said(branch: Branch) -> None:
     with Cores(1) as judge:
         judge(next(segment for segment, _ in judged_segments(branch, judge_at_once)))()
-        judge._started[0].kill()
-        with pytest.raises(Unjudged, match="a judging process ended"):
+        [worker] = multiprocessing.active_children()
+        worker.kill()
+        with pytest.raises(Unjudged, match="a worker process terminated"):
             audited(branch, judge)
+
+
+KILLED_PARENT = """
+import multiprocessing, os, signal
+from concurrent.futures import ProcessPoolExecutor
+from audit.workers import _initialize_worker
+pool = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), _initialize_worker)
+pool.submit(int).result()
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def test_workers_exit_when_their_parent_is_killed() -> None:
+    # The worker inherits the output pipes, so this returns only once it has exited.
+    parent = subprocess.run([sys.executable, "-c", KILLED_PARENT], capture_output=True, check=False)
+    assert parent.returncode == -signal.SIGKILL
 
 
 @pytest.mark.usefixtures("small")
@@ -125,7 +146,7 @@ def test_a_dask_cluster_finds_what_one_function_finds(
 def test_a_small_ledger_starts_no_processes(branch: Branch) -> None:
     with Cores(2) as judge:
         assert audited(branch, judge).holds
-        assert judge.processes == 0
+        assert not multiprocessing.active_children()
 
 
 def test_a_cluster_that_does_not_answer_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -138,7 +159,7 @@ def test_a_cluster_that_does_not_answer_is_said(monkeypatch: pytest.MonkeyPatch)
 
 
 def test_lacking_dask_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(__import__("sys").modules, "distributed", None)
+    monkeypatch.setitem(sys.modules, "distributed", None)
     with pytest.raises(Unjudged, match="Dask is not installed here") as caught:
         DaskCluster("tcp://127.0.0.1:9")
     assert "concordat-ledger[dask]" in caught.value.remedy
