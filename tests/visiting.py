@@ -26,12 +26,12 @@ async def visiting(service: Service, role: Role) -> AsyncIterator[Visiting]:
         follow_redirects=True,
     ) as client:
         page = await client.post("/console", data={"secret": secret})
-        stamp = re.search('name="stamp" value="([^"]+)"', page.text)
-        assert stamp is not None
+        csrf_token = re.search('name="csrf_token" value="([^"]+)"', page.text)
+        assert csrf_token is not None
 
         async def visit(path: str, **fields: str) -> httpx2.Response:
             if not fields:
                 return await client.get(path)
-            return await client.post(path, data={"stamp": stamp[1], **fields})
+            return await client.post(path, data={"csrf_token": csrf_token[1], **fields})
 
         yield visit

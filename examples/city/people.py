@@ -4,6 +4,9 @@ import hmac
 import os
 import re
 import secrets
+from hashlib import sha256
+
+from itsdangerous import BadSignature, Signer
 
 SECRET = os.environ.get("SECRET") or secrets.token_hex()
 """Signs the cookies. Set it, so that people stay signed in when the app restarts."""
@@ -12,6 +15,7 @@ OFFICIAL = "official"
 """The person who signs in with the word of the desk."""
 
 _NUMBER = re.compile(r"SYN-\d{6}")
+_SIGNER = Signer(SECRET, salt="sign-in", digest_method=sha256)
 
 
 def cookie_for(typed: str) -> str | None:
@@ -19,17 +23,14 @@ def cookie_for(typed: str) -> str | None:
     typed = typed.strip()
     desk = os.environ.get("DESK", "")
     if desk and hmac.compare_digest(typed.encode(), desk.encode()):
-        return f"{OFFICIAL}.{_signature(OFFICIAL)}"
+        return _SIGNER.sign(OFFICIAL).decode()
     person = typed.upper()
-    return f"{person}.{_signature(person)}" if _NUMBER.fullmatch(person) else None
+    return _SIGNER.sign(person).decode() if _NUMBER.fullmatch(person) else None
 
 
 def person_of(cookie: str) -> str | None:
     """Return the person that a cookie names, or None if this app did not sign it."""
-    person, _, signature = cookie.partition(".")
-    good = hmac.compare_digest(signature.encode(), _signature(person).encode())
-    return person if good else None
-
-
-def _signature(person: str) -> str:
-    return hmac.digest(SECRET.encode(), person.encode(), "sha256").hex()
+    try:
+        return _SIGNER.unsign(cookie).decode()
+    except BadSignature:
+        return None

@@ -18,7 +18,7 @@ and `templates/readers.html`:
 
 A plain function runs in a thread and may read the store. A coroutine runs on the event loop, as
 pages that write need it. Raise `Problem` for every error: the frame shows it with its remedy.
-A form posts to its page's own address and holds `{{ stamp }}`. `visit.sent` is then true, and
+A form posts to its page's own address and holds `{{ csrf_field }}`. `visit.sent` is then true, and
 `visit.typed` has its fields. End such a request with `visit.go(address)`. Fill the form from
 `typed`, so that nothing typed is lost when the page is shown again.
 

@@ -13,7 +13,6 @@ from zoneinfo import ZoneInfo
 
 import structlog
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
-from markupsafe import Markup
 from starlette.datastructures import FormData
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
@@ -23,7 +22,7 @@ from starlette.types import Receive, Scope, Send
 
 from contracts.consortium import member, node
 from ledger.checkpoints import Certificate
-from node.console import answers, my_data, signin
+from node.console import answers, csrf, my_data, signin
 from node.console.answers import FormAnswers, WrittenPage
 from node.console.city import iso_day
 from node.console.drawing import seal
@@ -99,9 +98,9 @@ class Console:
         self._sessions = Threads(SESSIONS_MAX, shared=True)
         provider = None
         if config.console.issuer:
-            provider = OpenIdProvider(config, self._people, sessions.signed)
+            provider = OpenIdProvider(config, self._people, sessions.signer)
         self.entrance = signin.Entrance(sessions, provider)
-        self.lists = my_data.Lists(sessions.signed, self._questions)
+        self.lists = my_data.Lists(sessions.signer, self._questions)
         zone = config.console.time_zone
         self._words = {tag: Words(tag, ZoneInfo(zone) if zone else None) for tag in LANGUAGES}
         files = [path for path in sorted((HERE / "static").iterdir()) if path.suffix in KINDS]
@@ -201,7 +200,7 @@ class Console:
     async def _answer(self, page: WebPage, visit: Visit) -> Shown:
         """Let the page answer if the person may see it. Raises Problem."""
         if visit.request.method == "POST":
-            signin.check_origin(visit.request)
+            csrf.check_origin(visit.request)
             kind = visit.request.headers.get("content-type", "").lower()
             if "multipart" in kind:
                 # No page sends such a form. Its sender could choose any of Python's codecs.
@@ -221,7 +220,7 @@ class Console:
             if visit.session is None:
                 return signin.ask(visit)
             # A form of an earlier session is shown again, with everything that was typed.
-            visit.sent = visit.sent and signin.is_stamped(visit)
+            visit.sent = visit.sent and csrf.has_valid_token(visit.typed, visit.csrf_token)
             visit.typed = signin.own(visit.typed)
             if headers and not visit.typed:
                 to = visit.request.url.path + (f"?{visit.request.url.query}" if visit.query else "")
@@ -292,7 +291,7 @@ class Console:
             "session": visit.session,
             "typed": visit.typed,
             "again": visit.request.method == "POST" and not visit.sent and bool(visit.typed),
-            "stamp": Markup('<input type="hidden" name="stamp" value="{}">').format(visit.stamp),
+            "csrf_field": csrf.hidden_field(visit.csrf_token),
             "provider": self.entrance.provider is not None,
             "here": next((page.path for page in visit.menu if _is_below(visit, page)), ""),
             "now_ms": node_.clock.now_ms(),
@@ -301,7 +300,7 @@ class Console:
             "departments": lambda names: visit._(", ").join(map(department, names)),
             "consortium": node_.genesis.genesis.title,
             "newest": node_.certificate,
-            "signed": partial(self._signed, view),
+            "signed": partial(self._signer, view),
             "elsewhere": sorted(node_.config.consoles.items()),
             "languages": LANGUAGES,
             "in_language": in_language,

@@ -10,7 +10,6 @@ are from. So a window that somebody else left open shows nothing of the next per
 
 import asyncio
 import contextlib
-import hmac
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -24,10 +23,11 @@ from contracts.issuers import issuers
 from contracts.questions import QuestionAsk
 from ledger.bounded import Kept
 from ledger.store_keys import read_document
+from node.console import csrf
 from node.console.city import iso_day
 from node.console.openid import OpenIdClient, Registered, issuer_of
 from node.console.questions import KnownQuestions
-from node.console.sessions import Signed
+from node.console.sessions import CookieSigner
 from node.console.signin import is_secure
 from node.console.visit import EVERYBODY, Shown, Visit, WebPage, written
 from node.errors import Text
@@ -74,7 +74,7 @@ Result = TypeVar("Result")
 class HeldList:
     """The list of a person who is signed in.
 
-    key: in her cookie. mark: in addresses, no secret. stamp: in forms, which only her page knows.
+    key: in her cookie. mark: in addresses, no secret. csrf_token: in her forms.
     name: hers, as the issuer says. issuer: its URL. by: stands for her, as in `SignedIn`. until_ms:
     until when her sign-in counts. file: the answer of the offices, JSON.
     questions: hers, by office. sent: questions by the form from which they came, so that each
@@ -90,7 +90,7 @@ class HeldList:
     asking: asyncio.Task[None] | None = None
     key: str = field(default_factory=lambda: secrets.token_urlsafe(32))
     mark: str = field(default_factory=lambda: secrets.token_hex(4))
-    stamp: str = field(default_factory=lambda: secrets.token_urlsafe(16))
+    csrf_token: str = field(default_factory=lambda: secrets.token_urlsafe(16))
     questions: dict[str, Sequence[AskedQuestion]] = field(default_factory=dict)
     sent: dict[str, PersonsQuestion] = field(default_factory=dict)
 
@@ -106,9 +106,9 @@ class Lists:
     signed: signs cookies. questions: on the ledger.
     """
 
-    def __init__(self, signed: Signed, questions: KnownQuestions) -> None:
+    def __init__(self, signer: CookieSigner, questions: KnownQuestions) -> None:
         """Begin without lists."""
-        self.signed = signed
+        self.signer = signer
         self.questions = questions
         self._held: dict[str, HeldList] = {}
         self._shares: Kept[str, str] = Kept(count_max=LISTS_MAX, size_max=LISTS_BYTES_MAX)
@@ -119,7 +119,7 @@ class Lists:
         if known not in self._clients:
             if len(self._clients) > 100:  # the ledger names few at a time
                 self._clients.clear()
-            self._clients[known] = OpenIdClient(known, self.signed)
+            self._clients[known] = OpenIdClient(known, self.signer)
         return self._clients[known]
 
     def keep(self, held: HeldList) -> None:
@@ -218,7 +218,7 @@ async def _leave(visit: Visit) -> Shown:
 async def _return(visit: Visit) -> Shown:
     """Begin to ask the offices for a person who comes back from her issuer."""
     lists = _lists(visit)
-    client = _client(visit, issuer_of(visit.request, lists.signed) or "unknown")
+    client = _client(visit, issuer_of(visit.request, lists.signer) or "unknown")
     with _for_people():
         found = await client.returned(visit.request)
         person = people.person_of(visit.service, found.token)
@@ -264,8 +264,7 @@ def _sign_out(visit: Visit) -> Shown:
 
 def _is_from(visit: Visit, held: HeldList) -> bool:
     """Return True if a form is from this person's page."""
-    stamp = str(visit.typed.get("stamp", ""))
-    return visit.sent and hmac.compare_digest(stamp.encode(), held.stamp.encode())
+    return visit.sent and csrf.has_valid_token(visit.typed, held.csrf_token)
 
 
 # The list

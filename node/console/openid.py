@@ -28,7 +28,7 @@ from starlette.requests import Request
 
 from node.config import Config
 from node.console.people import People
-from node.console.sessions import Signed
+from node.console.sessions import CookieSigner
 from node.exchange.signing_in import claim
 from node.exchange.sources.punctual import PunctualClient
 from node.http.edge import Threads
@@ -123,10 +123,10 @@ class OpenIdPerson(NamedTuple):
 class OpenIdClient:
     """This program at one provider."""
 
-    def __init__(self, known: Registered, signed: Signed) -> None:
+    def __init__(self, known: Registered, signer: CookieSigner) -> None:
         """Keep the settings. Nothing is asked yet."""
         self._known = known
-        self._signed = signed
+        self._signer = signer
         self._http = PunctualClient(headers={}, context=ssl.create_default_context())
         self._described: dict[str, Any] | None = None
         self._calls = Threads(CALLS_MAX)
@@ -165,12 +165,12 @@ class OpenIdClient:
             nonce=kept.nonce,
             **({} if self._known.max_age_s is None else {"max_age": self._known.max_age_s}),
         )
-        return address, self._signed.seal(kept)
+        return address, self._signer.dumps(kept)
 
     async def returned(self, request: Request) -> Returned:
         """Return what the provider says of the person who comes back from it. Raises Problem."""
         given = request.query_params
-        kept = _departure(request, self._signed)
+        kept = _departure(request, self._signer)
         if kept is None or kept.issuer != self._known.issuer:
             raise Problem("sign-in-failed", "this sign-in did not begin in this browser")
         if kept.state != given.get("state") or kept.until_s < time.time():
@@ -301,14 +301,14 @@ class OpenIdClient:
 class OpenIdProvider(OpenIdClient):
     """The provider of one department, which says who its people are and what they may do."""
 
-    def __init__(self, config: Config, people: People, signed: Signed) -> None:
+    def __init__(self, config: Config, people: People, signer: CookieSigner) -> None:
         """Read the settings. Nothing is asked yet."""
         console = config.console
         secret = config.base / console.client_secret_file if console.client_secret_file else None
         known = Registered(
             console.issuer, console.client_id, secret, console.scope, console.address, "/console"
         )
-        super().__init__(known, signed)
+        super().__init__(known, signer)
         self._role_claim = console.role_claim
         self._roles = config.roles
         self._people = people
@@ -342,14 +342,14 @@ class OpenIdProvider(OpenIdClient):
         return OpenIdPerson(actor, name, roles, claimed, to)
 
 
-def _departure(request: Request, signed: Signed) -> _Departure | None:
-    found: _Departure | None = signed.open(request.cookies.get(STATE_COOKIE, ""), _Departure)
+def _departure(request: Request, signer: CookieSigner) -> _Departure | None:
+    found: _Departure | None = signer.loads(request.cookies.get(STATE_COOKIE, ""), _Departure)
     return found
 
 
-def issuer_of(request: Request, signed: Signed) -> str:
+def issuer_of(request: Request, signer: CookieSigner) -> str:
     """Return the provider from which somebody comes back, or "" if she did not leave here."""
-    kept = _departure(request, signed)
+    kept = _departure(request, signer)
     return "" if kept is None else kept.issuer
 
 

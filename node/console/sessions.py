@@ -5,21 +5,21 @@ and a restart ends them all. A token's session ends with the token.
 """
 
 import asyncio
-import hmac
 import secrets
-import zlib
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections import Counter, OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256
 from threading import Lock
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
+from itsdangerous import BadData, Signer, URLSafeSerializer
 
 from node.http.service import Service
 from node.http.tokens import READERS, Token, holder
+
+T = TypeVar("T")
 
 COOKIE = "concordat-session"
 
@@ -33,35 +33,32 @@ Beyond it, all sessions end that the person with most of them has begun so far.
 """
 
 
-class Signed:
-    """Signs content for cookies with a key of this process."""
+class CookieSigner:
+    """Signs cookies and derives CSRF tokens with HMAC-SHA-256, under a key of this process."""
 
     def __init__(self) -> None:
-        """Draw the key."""
+        """Generate the key."""
         self._key = secrets.token_bytes(32)
 
-    def seal(self, content: Any) -> str:
-        """Return content, in MessagePack, with a signature that counts for its form alone."""
-        packed = zlib.compress(msgspec.msgpack.encode(content))
-        return f"{urlsafe_b64encode(packed).decode()}.{self._mac_of(packed, type(content))}"
+    def dumps(self, content: object) -> str:
+        """Serialize and sign a value. It is not encrypted, and is valid only for its own type."""
+        return self._serializer(type(content)).dumps(msgspec.to_builtins(content))
 
-    def open(self, sealed: str, form: type) -> Any | None:
-        """Return content of this form that was sealed here, or None."""
-        encoded, _, mac = sealed.partition(".")
+    def loads(self, cookie: str, expected: type[T]) -> T | None:
+        """Return the content of a cookie, or None unless this signer signed it for that type."""
         try:
-            packed = urlsafe_b64decode(encoded.encode())
-        except ValueError:
+            return msgspec.convert(self._serializer(expected).loads(cookie), expected)
+        except BadData:
             return None
-        if not hmac.compare_digest(self._mac_of(packed, form).encode(), mac.encode()):
-            return None
-        return msgspec.msgpack.decode(zlib.decompress(packed), type=form)
 
-    def _mac_of(self, packed: bytes, form: type) -> str:
-        return self.mac(form.__name__.encode() + packed)
+    def csrf_token(self, session_id: str) -> str:
+        """Return the CSRF token of a session."""
+        signer = Signer(self._key, salt="csrf", digest_method=sha256)
+        return signer.get_signature(session_id).decode()
 
-    def mac(self, content: bytes) -> str:
-        """Return the signature of content."""
-        return hmac.new(self._key, content, sha256).hexdigest()
+    def _serializer(self, content_type: type) -> URLSafeSerializer:
+        salt = f"cookie:{content_type.__name__}"
+        return URLSafeSerializer(self._key, salt=salt, signer_kwargs={"digest_method": sha256})
 
 
 class SessionContent(msgspec.Struct, array_like=True, frozen=True):
@@ -89,12 +86,12 @@ class SessionContent(msgspec.Struct, array_like=True, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """An open session. token: as the routes take it. stamp: proves that a form is of it."""
+    """An open session. token: as the routes take it. csrf_token: see `node.console.csrf`."""
 
     kept: SessionContent
     service: Service
     token: Token
-    stamp: str
+    csrf_token: str
 
 
 class Sessions:
@@ -103,7 +100,7 @@ class Sessions:
     def __init__(self, service: Service) -> None:
         """Begin without sessions."""
         self._service = service
-        self.signed = Signed()
+        self.signer = CookieSigner()
         self._lock = Lock()
         self._ended: dict[str, tuple[str, int]] = {}  # person and end, by session
         self._all_ended_ms: dict[str, int] = {}  # by person: no session counts that began before
@@ -144,11 +141,11 @@ class Sessions:
 
     def cookie(self, session: Session) -> str:
         """Return the cookie that holds a session."""
-        return self.signed.seal(session.kept)
+        return self.signer.dumps(session.kept)
 
     def find(self, cookie: str) -> Session | None:
         """Return the session of a cookie, or None if it has ended."""
-        kept: SessionContent | None = self.signed.open(cookie, SessionContent)
+        kept = self.signer.loads(cookie, SessionContent)
         if kept is None or kept.session_id in self._ended:
             return None
         if kept.began_at_ms <= self._all_ended_ms.get(kept.person, -1):
@@ -191,8 +188,7 @@ class Sessions:
             if kept.digest:
                 token = service.tokens.known(kept.digest)
             if token is not None and token.expires_at_ms > now_ms:
-                stamp = self.signed.mac(f"form {kept.session_id}".encode())
-                return Session(kept, service, token, stamp)
+                return Session(kept, service, token, self.signer.csrf_token(kept.session_id))
         return None
 
 

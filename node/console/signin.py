@@ -1,21 +1,20 @@
-"""Sign-in and sign-out of people, and the checks of their forms.
+"""Sign-in and sign-out of people.
 
 Each page asks for the sign-in itself, under its own address. If a session ends while somebody fills
 in a form, the page for the sign-in carries along what was typed.
 """
 
-import hmac
-
 from starlette.datastructures import FormData
 from starlette.requests import Request
 
+from node.console import csrf
 from node.console.openid import OpenIdProvider
 from node.console.sessions import COOKIE, Pauses, Session, Sessions
 from node.console.visit import EVERYBODY, Shown, Visit, WebPage
 from node.errors import Text
 from node.http.problems import Problem
 
-OWN_FIELDS = ("stamp", "secret")
+OWN_FIELDS = (csrf.FIELD, "secret")
 """Fields of the frame, which no page gets."""
 
 
@@ -38,21 +37,6 @@ class Entrance:
         else:
             self.pauses.right(address)
         return session
-
-
-def check_origin(request: Request) -> None:
-    """Raise Problem if another site sent a form."""
-    site = request.headers.get("sec-fetch-site")
-    host = request.headers.get("origin", "").partition("://")[2]
-    if site != "same-origin" and (site is not None or host != request.headers.get("host")):
-        raise Problem("invalid-request", Text("another site sent this form"))
-
-
-def is_stamped(visit: Visit) -> bool:
-    """Return True if a form is from this session."""
-    return bool(visit.stamp) and hmac.compare_digest(
-        str(visit.typed.get("stamp", "")).encode(), visit.stamp.encode()
-    )
 
 
 def own(typed: FormData) -> FormData:

@@ -90,9 +90,9 @@ class Visit:
         return self.session.token
 
     @property
-    def stamp(self) -> str:
-        """The proof that a form is from this session."""
-        return "" if self.session is None else self.session.stamp
+    def csrf_token(self) -> str:
+        """The CSRF token of the session, or an empty string without one."""
+        return "" if self.session is None else self.session.csrf_token
 
     @property
     def named(self) -> dict[str, str]:

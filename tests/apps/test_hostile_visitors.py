@@ -84,27 +84,29 @@ def test_absurd_values_in_a_form_are_refused(
     node: Developing, path: str, typed: dict[str, str]
 ) -> None:
     with signed_in(node) as client:
-        found = re.search('name="stamp" value="([^"]+)"', client.get("/console/forms").text)
+        found = re.search('name="csrf_token" value="([^"]+)"', client.get("/console/forms").text)
         assert found
-        form = {"stamp": found[1], "seen": "1", **typed}
+        form = {"csrf_token": found[1], "seen": "1", **typed}
         answer = client.post(path.format(grant=node.grant_id), data=form, follow_redirects=True)
         assert answer.status_code in (409, 422), answer.text
 
 
 def test_nobody_else_sees_the_answer_to_a_form(node: Developing) -> None:
     with signed_in(node) as client, signed_in(node) as other:
-        stamp = re.search('name="stamp" value="([^"]+)"', client.get("/console/forms").text)
-        assert stamp
-        form = {"stamp": stamp[1], "fields": "a secret plan"}
+        csrf_token = re.search(
+            'name="csrf_token" value="([^"]+)"', client.get("/console/forms").text
+        )
+        assert csrf_token
+        form = {"csrf_token": csrf_token[1], "fields": "a secret plan"}
         answer = client.post("/console/forms", data=form, follow_redirects=True)
         assert "a secret plan" in answer.text
         assert "a secret plan" in client.get(answer.url).text
         assert "a secret plan" not in other.get(answer.url).text
 
 
-def test_a_form_without_the_stamp_of_its_session_does_nothing(node: Developing) -> None:
+def test_a_form_without_the_csrf_token_of_its_session_does_nothing(node: Developing) -> None:
     with signed_in(node) as client:
-        client.post("/console/sign-out", data={"stamp": "0" * 64})
+        client.post("/console/sign-out", data={"csrf_token": "0" * 64})
         assert client.get("/console/waiting").status_code == 200
 
 

@@ -210,8 +210,8 @@ def test_the_next_person_at_a_browser_sees_nothing_of_the_one_before(city: City)
     sign_in(first, city.person)
     address = first.get_by_role("link", name="full name").first.get_attribute("href")
     listed = first.locator("#check").get_attribute("data-list")
-    stamp = first.locator("[name=stamp]").first.get_attribute("value")
-    assert address and listed and stamp
+    csrf_token = first.locator("[name=csrf_token]").first.get_attribute("value")
+    assert address and listed and csrf_token
 
     be(city.person, NEIGHBOUR.name, NEIGHBOUR.id_number)
     second = first.context.new_page()
@@ -225,7 +225,7 @@ def test_the_next_person_at_a_browser_sees_nothing_of_the_one_before(city: City)
     expect(first.locator("main")).to_contain_text("Sign in")
     mine = second.get_by_role("link", name="full name").first.get_attribute("href")
     origin = {"Origin": city.cluster[PORTAL].url}
-    forged = {"stamp": stamp, "text": "Who is this?", "why": "why"}
+    forged = {"csrf_token": csrf_token, "text": "Who is this?", "why": "why"}
     assert second.request.post(f"{mine}", form=forged, headers=origin).status == 401
     elsewhere = {"Origin": "https://evil.example", "Sec-Fetch-Site": "cross-site"}
     assert second.request.post(f"{mine}", form=forged, headers=elsewhere).status == 422

@@ -120,8 +120,8 @@ def test_a_person_learns_why_her_question_was_not_sent_and_keeps_her_text(
         async with Visitors(pair, monkeypatch).sign_in(ADA) as browser:
             page = (await browser.get("/my-data")).text
             [address] = re.findall('href="(/my-data/uses/[^"]+)"', page)
-            [stamp] = set(re.findall('name="stamp" value="([^"]+)"', page))
-            form = {"stamp": stamp, "text": "I have a flat.", "why": "why"}
+            [csrf_token] = set(re.findall('name="csrf_token" value="([^"]+)"', page))
+            form = {"csrf_token": csrf_token, "text": "I have a flat.", "why": "why"}
             for code, said in (
                 ("disk-unavailable", "The office does not answer now."),
                 ("looked-too-often", "You have asked this office many questions."),

@@ -8,7 +8,7 @@ import pytest
 from starlette.requests import Request
 
 from node.console.openid import STATE_COOKIE, OpenIdClient, Registered, Returned
-from node.console.sessions import Signed
+from node.console.sessions import CookieSigner
 from node.http.problems import Problem
 from node.shell.accepting import Places
 
@@ -22,7 +22,7 @@ class Portal(OpenIdClient):
         known = Registered(
             "https://issuer.example", "portal", secret_file, "openid", "https://node", "/my-data"
         )
-        super().__init__(known, Signed())
+        super().__init__(known, CookieSigner())
         self.done: list[str] = []
         self._places = Places()
 

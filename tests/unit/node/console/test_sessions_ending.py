@@ -10,7 +10,7 @@ from founding import founded
 
 from node.config import load_config
 from node.console.openid import is_ours
-from node.console.sessions import Pauses, Session, SessionContent, Sessions, Signed
+from node.console.sessions import CookieSigner, Pauses, Session, SessionContent, Sessions
 from node.http.tokens import Tokens
 from node.server import running
 
@@ -32,7 +32,7 @@ def test_a_session_ends_with_sign_out_and_with_its_token(tmp_path: Path) -> None
             assert sessions.find(cookies[0]) == one
             assert sessions.find(cookies[0].replace(".", ".0")) is None
             assert sessions.find("é") is None
-            assert sessions.find(sessions.signed.seal(["not", "a session"])) is None
+            assert sessions.find(sessions.signer.dumps(["not", "a session"])) is None
             assert sessions.in_role(one, "operator") is None
             sessions.end(one)
             assert sessions.find(cookies[0]) is None
@@ -80,11 +80,11 @@ class Departure(msgspec.Struct, array_like=True):
 
 
 def test_a_cookie_for_something_else_is_no_session() -> None:
-    signed = Signed()
-    sealed = signed.seal(Departure(("steward",)))
-    assert signed.open(sealed, Departure) == Departure(("steward",))
-    assert signed.open(sealed, SessionContent) is None
-    assert Signed().open(sealed, Departure) is None
+    signer = CookieSigner()
+    sealed = signer.dumps(Departure(("steward",)))
+    assert signer.loads(sealed, Departure) == Departure(("steward",))
+    assert signer.loads(sealed, SessionContent) is None
+    assert CookieSigner().loads(sealed, Departure) is None
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,41 @@
+"""CSRF (cross-site request forgery) protection for the console and the "My data" pages.
+
+A form submission must pass two checks (OWASP CSRF Prevention Cheat Sheet): the browser's
+`Sec-Fetch-Site` or `Origin` header shows that it comes from this site, and it carries the CSRF
+token of the current session. The sign-in form has no session yet, so only the first applies to it.
+"""
+
+import hmac
+
+from markupsafe import Markup
+from starlette.datastructures import FormData
+from starlette.requests import Request
+
+from node.errors import Text
+from node.http.problems import Problem
+
+FIELD = "csrf_token"
+"""Name of the hidden form field that carries the CSRF token."""
+
+
+def check_origin(request: Request) -> None:
+    """Reject a cross-origin form submission.
+
+    Raises:
+        Problem: `Sec-Fetch-Site` is not "same-origin", or is absent and `Origin` is not this host.
+    """
+    site = request.headers.get("sec-fetch-site")
+    host = request.headers.get("origin", "").partition("://")[2]
+    if site != "same-origin" and (site is not None or host != request.headers.get("host")):
+        raise Problem("invalid-request", Text("another site sent this form"))
+
+
+def has_valid_token(form: FormData, expected: str) -> bool:
+    """Return whether a form carries the expected CSRF token. An empty token is never valid."""
+    submitted = str(form.get(FIELD, ""))
+    return bool(expected) and hmac.compare_digest(submitted.encode(), expected.encode())
+
+
+def hidden_field(token: str) -> Markup:
+    """Return the hidden input that submits a CSRF token with a form."""
+    return Markup('<input type="hidden" name="{}" value="{}">').format(FIELD, token)
