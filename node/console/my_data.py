@@ -103,7 +103,7 @@ class HeldList:
 class Lists:
     """The lists that this node holds, and the sign-in for them.
 
-    signed: signs cookies. questions: on the ledger.
+    signer: signs cookies. questions: on the ledger.
     """
 
     def __init__(self, signer: CookieSigner, questions: KnownQuestions) -> None:

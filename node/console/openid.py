@@ -343,8 +343,7 @@ class OpenIdProvider(OpenIdClient):
 
 
 def _departure(request: Request, signer: CookieSigner) -> _Departure | None:
-    found: _Departure | None = signer.loads(request.cookies.get(STATE_COOKIE, ""), _Departure)
-    return found
+    return signer.loads(request.cookies.get(STATE_COOKIE, ""), _Departure)
 
 
 def issuer_of(request: Request, signer: CookieSigner) -> str:

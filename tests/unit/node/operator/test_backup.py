@@ -286,18 +286,19 @@ def test_a_forged_backup_is_refused(
 def forged(node: Path, changed: dict[str, bytes], *more: tuple[tarfile.TarInfo, bytes]) -> Path:
     """Return a backup with other contents of some parts, and with more members."""
     key, file = recovery_of("housing"), node.parent / "forged"
-    with backed_up(node).open("rb") as genuine, file.open("wb") as target:
-        with (
-            encrypt_stream(target, parse_recipient(key.recipient)) as stream,
-            tarfile.open(fileobj=stream, mode="w|") as archive,
-        ):
-            parts = [
-                (tarfile.TarInfo(name), changed.get(name, part.read()))
-                for name, part in backups._parts(genuine, key)
-            ]
-            for member, content in [*parts, *more]:
-                member.size = len(content)
-                archive.addfile(member, BytesIO(content))
+    with (
+        backed_up(node).open("rb") as genuine,
+        file.open("wb") as target,
+        encrypt_stream(target, parse_recipient(key.recipient)) as stream,
+        tarfile.open(fileobj=stream, mode="w|") as archive,
+    ):
+        parts = [
+            (tarfile.TarInfo(name), changed.get(name, part.read()))
+            for name, part in backups._parts(genuine, key)
+        ]
+        for member, content in [*parts, *more]:
+            member.size = len(content)
+            archive.addfile(member, BytesIO(content))
     return file
 
 
