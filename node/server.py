@@ -41,7 +41,6 @@ from node.operator.noting import Noting
 from node.operator.reloading import reloading
 from node.peers.rpc import RpcHandler, method_of
 from node.replica.errors import JoinedAstray
-from node.shell.accepting import bind, raise_descriptor_limit
 from node.shell.announcing import announce
 from node.shell.archiving import ARCHIVE, Archives, tend_archives
 from node.shell.continued import serve_continuation, watch_continuation
@@ -54,7 +53,9 @@ from node.shell.runtime import CONTINUATION, Node
 from node.shell.store.leveldb import LevelStore
 from node.shell.tallying import Tallies
 from node.shell.witnessed import Witnessed
+from node.system.listener import bind
 from node.system.periodic import Worker, background_tasks
+from node.system.rlimits import raise_descriptor_limit
 
 GARBAGE_ALLOCATIONS = 20_000
 """Allocations, less releases, between two searches for cyclic garbage among young objects.

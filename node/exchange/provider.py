@@ -62,9 +62,9 @@ from node.exchange.tagging import TagKeys
 from node.exchange.vault import Unfinished, Vault
 from node.peers.rpc import Part, RpcError
 from node.replica import ports
-from node.shell.accepting import descriptors_max
 from node.shell.identity import VALID_MS, Author
 from node.shell.runtime import Node, Unknown
+from node.system.rlimits import descriptors_max
 
 # The decision whether data may leave a provider's node now. Only this part makes it; it is pure.
 #

@@ -36,7 +36,7 @@ from node.http.problems import (
 )
 from node.http.service import Service
 from node.http.tokens import Token, holder
-from node.shell.accepting import ConnectionPlace
+from node.system.listener import ConnectionSlot
 
 # A token may hold at most as many places as are still free.
 #
@@ -114,7 +114,7 @@ class TurnQueue:
         return len(self._turns)
 
     def join(
-        self, sender: Hashable, connection: ConnectionPlace | None, *, has_place: bool = False
+        self, sender: Hashable, connection: ConnectionSlot | None, *, has_place: bool = False
     ) -> asyncio.Future[bool]:
         """Let a request wait. Returns its turn, which becomes True once it may go on.
 
@@ -159,7 +159,7 @@ class Turns:
         self._queue = TurnQueue()
         self._is_busy = False
 
-    async def wait(self, sender: Hashable, connection: ConnectionPlace | None = None) -> None:
+    async def wait(self, sender: Hashable, connection: ConnectionSlot | None = None) -> None:
         """Wait until a request of this kind of sender may begin.
 
         Raises ClientDisconnect if its connection ends before.
@@ -208,7 +208,7 @@ class TokenTurns:
         self._is_due = False
 
     async def wait(
-        self, holder: str, connection: ConnectionPlace | None = None, *, has_place: bool = False
+        self, holder: str, connection: ConnectionSlot | None = None, *, has_place: bool = False
     ) -> None:
         """Wait until a holder's request may go on. Raises ClientDisconnect.
 
@@ -865,9 +865,9 @@ class Edge:
         return [*own, *(each for each in headers if each[0] not in names)]
 
 
-def _connection(scope: Scope) -> ConnectionPlace | None:
+def _connection(scope: Scope) -> ConnectionSlot | None:
     """Return the place of a request's connection, None in tests."""
-    place: ConnectionPlace | None = scope.get("state", {}).get("place")
+    place: ConnectionSlot | None = scope.get("state", {}).get("place")
     return place
 
 

@@ -16,7 +16,10 @@ from uvicorn.server import ServerState
 from node.http.app import make_app
 from node.http.problems import SAFE_HEADERS, Problem
 from node.http.service import Service
-from node.shell.accepting import Acceptor, ConnectionPlace, Gathered, ReadTurns, descriptors_max
+from node.peers.coalescing_writer import CoalescingWriter
+from node.peers.read_scheduler import ReadScheduler
+from node.system.listener import ConnectionSlot, Listener
+from node.system.rlimits import descriptors_max
 
 # Connections that send each answer in one write. Uvicorn writes head and body separately.
 
@@ -40,7 +43,7 @@ class _JoinedTransport:
 
     def __init__(self, transport: asyncio.Transport) -> None:
         self._transport = transport
-        gathered = Gathered(transport)
+        gathered = CoalescingWriter(transport)
         self.write, self.flush = gathered.add, gathered.flush
 
     def close(self) -> None:
@@ -56,7 +59,7 @@ class _JoinedTransport:
 #
 # | phase                                      | limit                                             |
 # |--------------------------------------------|---------------------------------------------------|
-# | TLS handshake                              | `HANDSHAKE_S` (`node.shell.accepting`)            |
+# | TLS handshake                              | `HANDSHAKE_S` (`node.system.listener`)            |
 # | from the connection to the end of the head | `HEAD_S` and `HEAD_BYTES_MAX`                     |
 # | body                                       | `BODY_S` of silence, at `BODY_BYTES_PER_S_MIN`    |
 # | answer                                     | `ANSWER_S` for the client to make room for more   |
@@ -104,7 +107,7 @@ class AppConnection(JoinedProtocol):
     """
 
     def __init__(
-        self, config: uvicorn.Config, server_state: ServerState, place: ConnectionPlace
+        self, config: uvicorn.Config, server_state: ServerState, place: ConnectionSlot
     ) -> None:
         super().__init__(config, server_state, {"place": place})
         self._place = place
@@ -388,14 +391,14 @@ class AppServer(uvicorn.Server):
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         """Begin to accept connections."""
         anyio.to_thread.current_default_thread_limiter().total_tokens = THREADS
-        acceptor = Acceptor(
+        acceptor = Listener(
             self._listener,
             self._connection,
             places_max=self._connections_max,
             tls=self._tls,
             handshake_s=HANDSHAKE_S,
             close_s=ANSWER_S,
-            reading=ReadTurns(),
+            reading=ReadScheduler(),
             refusal=raw_answer(_REFUSAL),
         )
         acceptor.start()
@@ -418,7 +421,7 @@ class AppServer(uvicorn.Server):
         self.should_exit = True
         self._stopping.set()
 
-    def _connection(self, place: ConnectionPlace) -> AppConnection:
+    def _connection(self, place: ConnectionSlot) -> AppConnection:
         return AppConnection(self.config, self.server_state, place)
 
     def _connections_max(self) -> int:

@@ -40,6 +40,7 @@ from node.peers.frames import (
     frames_of,
     read_frame,
 )
+from node.peers.read_scheduler import ReadScheduler
 from node.peers.routes import Missing, Names, Route, why_missing
 from node.peers.rpc import (
     BURST_S,
@@ -51,15 +52,9 @@ from node.peers.rpc import (
     whole,
 )
 from node.peers.tls import add_anchor, make_context, peer_key
-from node.shell.accepting import (
-    Acceptor,
-    ConnectionPlace,
-    Pace,
-    ReadTurns,
-    bind,
-    descriptors_max,
-    notice_silence,
-)
+from node.system.listener import ConnectionSlot, Listener, bind, notice_silence
+from node.system.rate_limit import RateLimiter
+from node.system.rlimits import descriptors_max
 
 # Each peer has keys, an address, a queue and connections.
 #
@@ -291,7 +286,7 @@ class PeerNetwork:
         self._now_ms = now_ms
         self._names = Names()
         self._handlers = handlers
-        self._server: Acceptor | None = None
+        self._server: Listener | None = None
         self._context: ssl.SSLContext | None = None
         self._stopped = False
         self.superseded = 0
@@ -299,8 +294,8 @@ class PeerNetwork:
         self._late: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._rests: dict[bytes, float] = {}
-        self._reading = ReadTurns(few_known=True)
-        self._paces: dict[bytes, Pace] = {}
+        self._reading = ReadScheduler()
+        self._paces: dict[bytes, RateLimiter] = {}
         self._accepted_from: dict[bytes, list[asyncio.Task[None]]] = {}
         self._diallers: dict[bytes, asyncio.Task[None]] = {}
 
@@ -322,7 +317,7 @@ class PeerNetwork:
     async def start(self) -> None:
         """Listen, and begin to dial every peer. Raises Unavailable if the port is taken."""
         self._context = make_context(self._tls_seed, self._by_key, server=True)
-        self._server = Acceptor(
+        self._server = Listener(
             bind("peers", *self._listen, setting="rpc.listen"),
             lambda place: asyncio.StreamReaderProtocol(
                 DirectReader(), partial(self._accept, place)
@@ -723,7 +718,7 @@ class PeerNetwork:
     # Accepting.
 
     def _accept(
-        self, place: ConnectionPlace, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self, place: ConnectionSlot, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         """Serve a connection in its own task. It ends with the task, even if that never begins."""
 
@@ -737,7 +732,7 @@ class PeerNetwork:
         self._spawn(self._serve(place, reader, writer)).add_done_callback(end)
 
     async def _serve(
-        self, place: ConnectionPlace, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self, place: ConnectionSlot, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         try:
             await self._welcome(place, reader, writer)
@@ -747,7 +742,7 @@ class PeerNetwork:
             await close_gently(writer, self._limits)
 
     async def _welcome(
-        self, place: ConnectionPlace, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+        self, place: ConnectionSlot, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         connection = writer.get_extra_info("ssl_object")
         sender = self._by_key.get(peer_key(connection))
@@ -793,7 +788,7 @@ class PeerNetwork:
                 in_flight_max=self._limits.rpc_in_flight_max,
                 silence_s=self._limits.silence_s,
                 bytes_per_s_min=self._limits.frame_bytes_per_s_min,
-                pace=self._paces.setdefault(sender, Pace(BURST_S)),
+                pace=self._paces.setdefault(sender, RateLimiter(BURST_S)),
             ).serve()
         else:
             silence_s = self._limits.silence_s if hello.purpose == "messages" else None
@@ -895,7 +890,7 @@ async def ask_stranger(
     try:
         async with asyncio.timeout(timeout_s):
             _, connection = await Route(address).connect(names, timeout_s=timeout_s)
-            reader, writer = await _streams(connection, context, ReadTurns(), limits)
+            reader, writer = await _streams(connection, context, ReadScheduler(), limits)
             try:
                 writer.write(frame_of(FrameType.HELLO, hello))
                 kind, payload = await read_frame(reader, bytes_max=HELLO_BYTES_MAX)
@@ -914,7 +909,7 @@ async def ask_stranger(
 
 
 async def _streams(
-    connection: socket.socket, context: ssl.SSLContext, reading: ReadTurns, limits: PeerLimits
+    connection: socket.socket, context: ssl.SSLContext, reading: ReadScheduler, limits: PeerLimits
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Begin TLS on a connection that this node has dialled. Raises OSError."""
     reader = asyncio.StreamReader()

@@ -19,6 +19,7 @@ from contracts.state import View
 from ledger.codec import text_fault
 from ledger.errors import Malformed
 from ledger.types import NodeId
+from node.peers.coalescing_writer import CoalescingWriter
 from node.peers.frames import (
     CHUNK,
     ENDED,
@@ -38,7 +39,7 @@ from node.peers.frames import (
     frames_of,
 )
 from node.replica.errors import NodeError
-from node.shell.accepting import Gathered, Pace
+from node.system.rate_limit import RateLimiter
 
 ANSWER_CHUNKS_MAX = 16
 """Chunks of one answer that wait for the caller before the connection is read no further."""
@@ -199,7 +200,7 @@ class RpcClient:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
-        self._outgoing = Gathered(writer)
+        self._outgoing = CoalescingWriter(writer)
         self._answers: dict[int, _Answer] = {}
         self._number = 0
         self._fault = "it was closed"
@@ -305,13 +306,13 @@ class RpcServer:
         in_flight_max: int,
         silence_s: float = 15.0,
         bytes_per_s_min: int = 16 * 1024,
-        pace: Pace | None = None,
+        pace: RateLimiter | None = None,
     ) -> None:
-        self._pace = pace or Pace(BURST_S)
+        self._pace = pace or RateLimiter(BURST_S)
         self._sender = sender
         self._reader = reader
         self._writer = writer
-        self._outgoing = Gathered(writer)
+        self._outgoing = CoalescingWriter(writer)
         self._handlers = handlers
         self._in_flight_max = in_flight_max
         self._silence_s = silence_s

@@ -39,13 +39,13 @@ from node.replica.joining import (
     check_offer,
     clear,
 )
-from node.shell.accepting import Pace
 from node.shell.fetching import addresses_outside
 from node.shell.identity import load_genesis, load_identity
 from node.shell.runtime import Node
 from node.shell.store.leveldb import LevelStore, Snapshot, open_node_store
 from node.shell.threads import in_thread
 from node.system.periodic import run_periodically
+from node.system.rate_limit import RateLimiter
 
 OFFERED, ROWS_OF = "state", "state-rows"
 """The methods: the first takes nothing and returns an `Offer`, the second takes `RowsWanted`."""
@@ -101,7 +101,7 @@ class States:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._turn = asyncio.Lock()
-        self._pace = Pace(0.0)
+        self._pace = RateLimiter(0.0)
         self._senders: set[bytes] = set()
         self._served: _Served | None = None
         self._has_ended = False

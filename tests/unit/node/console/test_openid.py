@@ -10,7 +10,7 @@ from starlette.requests import Request
 from node.console.openid import STATE_COOKIE, OpenIdClient, Registered, Returned
 from node.console.sessions import CookieSigner
 from node.http.problems import Problem
-from node.shell.accepting import Places
+from node.system.listener import ConnectionTable
 
 DESCRIBED = {"authorization_endpoint": "https://issuer.example/sign-in"}
 
@@ -24,7 +24,7 @@ class Portal(OpenIdClient):
         )
         super().__init__(known, CookieSigner())
         self.done: list[str] = []
-        self._places = Places()
+        self._places = ConnectionTable()
 
     def _describe(self) -> dict[str, Any]:
         self.done.append("description")

@@ -8,7 +8,7 @@ from starlette.requests import ClientDisconnect
 
 from node.http.edge import BEGINNING_S, HOLDERS_AT_ONCE, Share, Threads, TokenTurns, Turns
 from node.http.problems import Problem
-from node.shell.accepting import Places
+from node.system.listener import ConnectionTable
 
 
 def hold(share: Share, stack: ExitStack, token: str, *, places_max: int) -> int:
@@ -63,7 +63,7 @@ def test_a_crowd_at_one_address_holds_up_nobody_at_another() -> None:
 
 def test_strangers_threads_serve_each_address_in_turn() -> None:
     async def scene() -> None:
-        threads, done, places = Threads(1), [], Places()
+        threads, done, places = Threads(1), [], ConnectionTable()
 
         async def request(address: str) -> None:
             connection = places.take(None, address, places_max=200)  # type: ignore[arg-type]
@@ -119,7 +119,7 @@ def test_a_burst_of_requests_with_bodies_holds_few_places_while_it_waits() -> No
 def test_threads_work_for_a_session_whose_connection_has_ended_but_not_for_a_stranger() -> None:
     async def scene() -> None:
         threads, done = Threads(1), []
-        gone = Places().take(None, "here", places_max=1)  # type: ignore[arg-type]
+        gone = ConnectionTable().take(None, "here", places_max=1)  # type: ignore[arg-type]
         assert gone is not None
         gone.leave()
         await threads.run({"state": {"place": gone, "holder": "ann"}}, done.append, "ann")

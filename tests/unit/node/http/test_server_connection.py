@@ -29,7 +29,7 @@ from node.http.server import (
     SMALL_PARTS_MAX,
     AppConnection,
 )
-from node.shell.accepting import Places
+from node.system.listener import ConnectionTable
 
 ONE_MORE_S = 0.5
 
@@ -41,7 +41,7 @@ class Client:
 
     def __init__(self, app: Any) -> None:
         config = uvicorn.Config(app, lifespan="off", log_config=None, ws="none")
-        place = Places().take(None, "here", places_max=1)  # type: ignore[arg-type]
+        place = ConnectionTable().take(None, "here", places_max=1)  # type: ignore[arg-type]
         assert place is not None
         self.transport = Connection()
         self._state = ServerState()

@@ -39,7 +39,7 @@ from node.peers.frames import (
     read_frame,
 )
 from node.peers.tls import make_context
-from node.shell.accepting import Pace
+from node.system.rate_limit import RateLimiter
 
 
 def goodbyes(frames: list[tuple[FrameType, bytes]]) -> list[Goodbye]:
@@ -287,7 +287,7 @@ async def test_a_members_short_messages_are_read_while_strangers_keep_the_port_b
     async with running(a, b):
         await meet(a, b)
         with monkeypatch.context() as busy:
-            busy.setattr(Pace, "wait_s", lambda *_: 3_600.0)  # no piece gets a turn
+            busy.setattr(RateLimiter, "wait_s", lambda *_: 3_600.0)  # no piece gets a turn
             assert a.network.send(b.id, b"heartbeat")
             await b.heard.until(lambda: bool(b.heard.messages))
         assert b.heard.messages == [(a.id, b"heartbeat")]

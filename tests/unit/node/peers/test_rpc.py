@@ -53,7 +53,7 @@ from node.peers.rpc import (
     first_chunk,
     whole,
 )
-from node.shell.accepting import Pace
+from node.system.rate_limit import RateLimiter
 
 CHUNK_BYTES = 50_000
 BULK_CHUNKS = 400
@@ -626,7 +626,12 @@ async def test_requests_that_arrive_together_begin_a_few_at_a_time() -> None:
     reader = asyncio.StreamReader()
     reader.feed_data(b"".join(request(at + 1, "note", body) for at, body in enumerate(bodies)))
     server = RpcServer(
-        b"", reader, open_writer(), handlers={"note": note}, in_flight_max=100, pace=Pace(1.0)
+        b"",
+        reader,
+        open_writer(),
+        handlers={"note": note},
+        in_flight_max=100,
+        pace=RateLimiter(1.0),
     )
     serving = asyncio.create_task(server.serve())
     counts = set()
@@ -640,13 +645,13 @@ async def test_requests_that_arrive_together_begin_a_few_at_a_time() -> None:
 
 @on_the_products_loop
 async def test_all_connections_of_a_peer_share_one_pace(monkeypatch: pytest.MonkeyPatch) -> None:
-    spent: list[tuple[Pace, float]] = []
+    spent: list[tuple[RateLimiter, float]] = []
 
-    class Noted(Pace):
+    class Noted(RateLimiter):
         def spend(self, now_s: float, cost_s: float) -> None:
             spent.append((self, cost_s))
 
-    monkeypatch.setattr("node.peers.network.Pace", Noted)
+    monkeypatch.setattr("node.peers.network.RateLimiter", Noted)
     async with consumer_and_provider() as (a, b, _):
         for _ in range(2):
             await answer(a, b, "nothing", bytes(REQUEST_BYTES_MAX // 2))
@@ -658,7 +663,7 @@ async def test_all_connections_of_a_peer_share_one_pace(monkeypatch: pytest.Monk
 
 @on_the_products_loop
 async def test_a_request_waits_while_its_peer_is_ahead_of_the_pace() -> None:
-    provider, reader, pace = Provider(), asyncio.StreamReader(), Pace(BURST_S)
+    provider, reader, pace = Provider(), asyncio.StreamReader(), RateLimiter(BURST_S)
     pace.spend(asyncio.get_running_loop().time(), 3_600)
     server = RpcServer(
         b"", reader, open_writer(), handlers=provider.handlers, in_flight_max=1, pace=pace

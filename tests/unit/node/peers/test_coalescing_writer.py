@@ -1,8 +1,8 @@
-"""`node.shell.accepting`: what leaves together, in its order."""
+"""`node.peers.coalescing_writer`: what leaves together, in its order."""
 
 import asyncio
 
-from node.shell.accepting import GATHERED_BYTES_MAX, Gathered
+from node.peers.coalescing_writer import COALESCED_BYTES_MAX, CoalescingWriter
 
 
 class Written:
@@ -22,7 +22,7 @@ class Written:
 def test_what_one_iteration_writes_leaves_together() -> None:
     async def scene() -> None:
         connection = Written()
-        gathered = Gathered(connection)
+        gathered = CoalescingWriter(connection)
         gathered.add(b"one ")
         gathered.add(b"two")
         assert connection.writes == []
@@ -37,10 +37,10 @@ def test_what_one_iteration_writes_leaves_together() -> None:
 def test_more_than_may_wait_leaves_at_once() -> None:
     async def scene() -> None:
         connection = Written()
-        gathered = Gathered(connection)
+        gathered = CoalescingWriter(connection)
         gathered.add(b"head")
-        gathered.add(bytes(GATHERED_BYTES_MAX))
-        assert [len(data) for data in connection.writes] == [4 + GATHERED_BYTES_MAX]
+        gathered.add(bytes(COALESCED_BYTES_MAX))
+        assert [len(data) for data in connection.writes] == [4 + COALESCED_BYTES_MAX]
 
     asyncio.run(scene())
 
@@ -48,7 +48,7 @@ def test_more_than_may_wait_leaves_at_once() -> None:
 def test_nothing_is_written_to_a_connection_that_has_ended() -> None:
     async def scene() -> None:
         connection = Written()
-        gathered = Gathered(connection)
+        gathered = CoalescingWriter(connection)
         gathered.add(b"late")
         connection.closing = True
         await asyncio.sleep(0)

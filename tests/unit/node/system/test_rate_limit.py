@@ -1,10 +1,10 @@
-"""`node.shell.accepting`: a sender's work keeps its pace."""
+"""`node.system.rate_limit`: a sender's work keeps its pace."""
 
-from node.shell.accepting import Pace
+from node.system.rate_limit import RateLimiter
 
 
 def test_work_runs_ahead_of_the_clock_by_a_burst_and_an_idle_time_earns_nothing() -> None:
-    pace = Pace(burst_s=2.0)
+    pace = RateLimiter(burst_s=2.0)
     for now_s in (-50.0, 1_000.0):
         waits = []
         for _ in range(5):

@@ -1,4 +1,4 @@
-"""`node.shell.accepting`: connections read piece by piece, in turns, with and without TLS."""
+"""`node.peers.read_scheduler`: connections read piece by piece, in turns, with and without TLS."""
 
 import asyncio
 import random
@@ -12,22 +12,21 @@ import node_loop
 import pytest
 
 from ledger.signatures import Signer
-from node.peers.tls import make_context
-from node.shell.accepting import (
+from node.peers.read_scheduler import (
     PIECE_BYTES,
     PIECE_S_MAX,
     READING_BURST_S,
     SHORT_BYTES,
-    ConnectionPlace,
-    Places,
-    ReadTurns,
+    ReadScheduler,
 )
+from node.peers.tls import make_context
+from node.system.listener import ConnectionSlot, ConnectionTable
 
 
 class Taker(asyncio.Protocol):
     """One connection. other: the socket at its other end."""
 
-    def __init__(self, port: "Port", name: str, other: socket.socket, place: ConnectionPlace):
+    def __init__(self, port: "Port", name: str, other: socket.socket, place: ConnectionSlot):
         self.port, self.name, self.other, self.place = port, name, other, place
         self.taken = b""
         self.is_lost = False
@@ -58,13 +57,13 @@ class Port:
         self.piece_s = piece_s
         self.now_s = 0.0
         self.pieces: list[str] = []
-        self.turns = ReadTurns(lambda: self.now_s)
+        self.turns = ReadScheduler(lambda: self.now_s)
         self.takers: list[Taker] = []
 
     async def connect(self, name: str, source: str = "here", *, served: bool = False) -> Taker:
         own, other = socket.socketpair()
         other.setblocking(False)  # a full buffer fails the test, and does not stop the loop
-        place = Places().take(own, source, places_max=1)
+        place = ConnectionTable().take(own, source, places_max=1)
         assert place is not None
         place.served = served
         self.takers.append(taker := Taker(self, name, other, place))
@@ -123,7 +122,6 @@ def test_a_connection_passes_a_flood(source: str, served: bool, data: bytes) -> 
 def test_a_heartbeat_needs_no_turn_and_others_read_less_while_one_waits() -> None:
     async def scene() -> None:
         async with busy_port() as port:
-            port.turns.few_known = True
             flood = await port.connect("flood")
             reader = flood.transport.get_protocol()
             assert len(reader.get_buffer(-1)) > PIECE_BYTES
@@ -142,22 +140,6 @@ def test_a_pause_follows_a_slow_piece_however_slow_it_was(piece_s: float) -> Non
             await (await port.connect("next")).send(LONG)
             assert port.pieces == []
             await port.go_on(1)
-
-    node_loop.run(scene())
-
-
-@pytest.mark.parametrize(("few_known", "at_once"), [(False, 1), (True, 3)], ids=["apps", "peers"])
-def test_short_pieces_take_turns_too_if_a_sender_may_have_many_connections(
-    few_known: bool, at_once: int
-) -> None:
-    async def scene() -> None:
-        async with busy_port() as port:
-            port.turns.few_known = few_known
-            port.piece_s = PIECE_S_MAX / 2  # more than a burst, and less than the port's pause
-            for _ in range(3):
-                await (await port.connect("flood", served=True)).send(b"short")
-            assert port.pieces == at_once * ["flood"]
-            await port.go_on(3)
 
     node_loop.run(scene())
 
@@ -236,7 +218,7 @@ def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
 ) -> None:
     count, taken = 1_000, {"in a turn": 0, "outside": 0}
 
-    class Watched(ReadTurns):
+    class Watched(ReadScheduler):
         where = "outside"
 
         def add(self, reader: Any, size_bytes: int) -> None:
@@ -271,7 +253,7 @@ def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
         own, other = socket.socketpair()
         other.settimeout(30)
         other.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * count * RECORD_BYTES)
-        place = None if has_dialled else Places().take(own, "here", places_max=1)
+        place = None if has_dialled else ConnectionTable().take(own, "here", places_max=1)
         tls = make_context(bytes(32), KEYS, server=not has_dialled)
         transport, records = await asyncio.gather(
             turns.open(own, Counting(), place=place, tls=tls, handshake_s=30, close_s=1),
@@ -297,7 +279,7 @@ def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
     data, taken = random.Random(1).randbytes(20 * PIECE_BYTES), bytearray()
     waited: list[int] = []
 
-    class Slow(ReadTurns):
+    class Slow(ReadScheduler):
         """Turns in which every piece waits, because others have just used up the time."""
 
         def add(self, reader: Any, size_bytes: int) -> None:
@@ -323,7 +305,7 @@ def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
     async def scene() -> None:
         own, other = socket.socketpair()
         other.settimeout(30)
-        turns, place = Slow(), Places().take(own, "here", places_max=1)
+        turns, place = Slow(), ConnectionTable().take(own, "here", places_max=1)
         tls = make_context(bytes(32), KEYS, server=True)
         transport, secured = await asyncio.gather(
             turns.open(own, Pausing(), place=place, tls=tls, handshake_s=30, close_s=1),
@@ -341,11 +323,11 @@ def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
 def test_a_connection_that_is_cut_in_its_handshake_does_not_count_as_open() -> None:
     async def scene() -> None:
         own, other = socket.socketpair()
-        place = Places().take(own, "here", places_max=1)
+        place = ConnectionTable().take(own, "here", places_max=1)
         assert place is not None
         tls = make_context(bytes(32), KEYS, server=True)
         opening = asyncio.create_task(
-            ReadTurns().open(
+            ReadScheduler().open(
                 own, asyncio.Protocol(), place=place, tls=tls, handshake_s=30, close_s=1
             )
         )

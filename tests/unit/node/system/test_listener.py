@@ -1,4 +1,4 @@
-"""`node.shell.accepting`: who keeps a place at a port, and who gives way."""
+"""`node.system.listener`: who keeps a place at a port, and who gives way."""
 
 import asyncio
 import socket
@@ -7,7 +7,8 @@ from collections.abc import Iterator
 import node_loop
 import pytest
 
-from node.shell.accepting import Acceptor, ConnectionPlace, Places, ReadTurns, _source, bind
+from node.peers.read_scheduler import ReadScheduler
+from node.system.listener import ConnectionSlot, ConnectionTable, Listener, _source, bind
 
 
 @pytest.fixture
@@ -17,7 +18,7 @@ def pair() -> Iterator[socket.socket]:
         yield one
 
 
-def fill(places: Places, pair: socket.socket, sources: str) -> list[ConnectionPlace]:
+def fill(places: ConnectionTable, pair: socket.socket, sources: str) -> list[ConnectionSlot]:
     taken = [places.take(pair, source, places_max=len(sources)) for source in sources]
     return [place for place in taken if place is not None]
 
@@ -25,7 +26,7 @@ def fill(places: Places, pair: socket.socket, sources: str) -> list[ConnectionPl
 def test_a_new_connection_replaces_the_oldest_that_waits_of_the_busiest_source(
     pair: socket.socket,
 ) -> None:
-    places = Places()
+    places = ConnectionTable()
     honest, *greedy = fill(places, pair, "abbb")
     with greedy[0].serving():
         assert places.take(pair, "c", places_max=4) is not None
@@ -33,7 +34,7 @@ def test_a_new_connection_replaces_the_oldest_that_waits_of_the_busiest_source(
 
 
 def test_nobody_who_is_served_gives_way(pair: socket.socket) -> None:
-    places = Places()
+    places = ConnectionTable()
     one, other = fill(places, pair, "ab")
     with one.serving(), other.serving():
         assert places.take(pair, "c", places_max=2) is None
@@ -42,7 +43,7 @@ def test_nobody_who_is_served_gives_way(pair: socket.socket) -> None:
 
 
 def test_who_was_served_before_gives_way_last(pair: socket.socket) -> None:
-    places = Places()
+    places = ConnectionTable()
     app, *strangers = fill(places, pair, "aaa")
     with app.serving():
         pass
@@ -55,14 +56,14 @@ def test_who_was_served_before_gives_way_last(pair: socket.socket) -> None:
 
 
 def test_fewer_places_count_at_once(pair: socket.socket) -> None:
-    places = Places()
+    places = ConnectionTable()
     fill(places, pair, "abcdef")
     assert places.take(pair, "g", places_max=2) is not None
     assert len(places) == 2
 
 
 def test_who_has_left_is_forgotten(pair: socket.socket) -> None:
-    places = Places()
+    places = ConnectionTable()
     (place,) = fill(places, pair, "a")
     with place.serving():
         place.leave()
@@ -81,7 +82,7 @@ def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
         begun, ended = asyncio.Event(), asyncio.Event()
 
         class Deaf(asyncio.Protocol):
-            def __init__(self, place: ConnectionPlace) -> None:
+            def __init__(self, place: ConnectionSlot) -> None:
                 self.place = place
 
             def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -92,14 +93,14 @@ def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
                 ended.set()
 
         listener = bind("apps", "127.0.0.1", 0, setting="http.listen")
-        acceptor = Acceptor(
+        acceptor = Listener(
             listener,
             Deaf,
             places_max=lambda: 8,
             tls=lambda: None,
             handshake_s=1.0,
             close_s=1.0,
-            reading=ReadTurns(),
+            reading=ReadScheduler(),
         )
         acceptor.start()
         with socket.create_connection(listener.getsockname()):
@@ -123,14 +124,14 @@ def test_a_connection_that_comes_as_the_port_closes_is_closed_too() -> None:
                 ended.set()
 
         listener = bind("apps", "127.0.0.1", 0, setting="http.listen")
-        acceptor = Acceptor(
+        acceptor = Listener(
             listener,
             lambda _: Served(),
             places_max=lambda: 8,
             tls=lambda: None,
             handshake_s=1.0,
             close_s=1.0,
-            reading=ReadTurns(),
+            reading=ReadScheduler(),
         )
         acceptor.start()
         with socket.create_connection(listener.getsockname()) as client:
