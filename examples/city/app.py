@@ -41,6 +41,9 @@ FOLDER = Path(__file__).parent
 DEPARTMENT = os.environ.get("DEPARTMENT", "city-services")
 MY_DATA = os.environ.get("MY_DATA", "")
 
+PRINTABLE = r"^[^\x00-\x1f]*$"
+"""Pattern for form fields that end up in a dataset: no control characters."""
+
 
 @asynccontextmanager
 async def _connected(app: FastAPI) -> AsyncIterator[None]:
@@ -189,6 +192,8 @@ async def identify(request: Request, person: Person) -> Response:
 @app.get("/language/{tag}")
 async def language(tag: str) -> Response:
     """Change the language."""
+    if tag not in LANGUAGES:
+        raise HTTPException(404)
     answer = go("/")
     answer.set_cookie("language", tag, max_age=31_536_000, samesite="lax")
     return answer
@@ -239,8 +244,11 @@ async def apply(request: Request, person: Person, name: str) -> Response:
             "height": answer.height,
         }
         for dataset, answer in zip(wanted.asks, answers, strict=True)
-        for field in sorted(answer.fields, key=list(services.FIELDS).index)
+        for field in services.FIELDS
+        if field in answer.fields
     ]
+    if not facts:
+        raise NoGrant(f"no field of the form for {wanted.why}")
     request.app.state.store.add(
         "applications",
         number=number,
@@ -331,8 +339,8 @@ async def plan(
     adults: Annotated[int, Form(ge=1, le=9)],
     parts: Annotated[list[str], Form()],
     children: Annotated[int, Form(ge=0, le=9)] = 0,
-    phone: Annotated[str, Form(max_length=30)] = "",
-    plate: Annotated[str, Form(max_length=12)] = "",
+    phone: Annotated[str, Form(max_length=30, pattern=PRINTABLE)] = "",
+    plate: Annotated[str, Form(max_length=12, pattern=PRINTABLE)] = "",
 ) -> Response:
     """Ask the operators what they have, under the journey's number."""
     sharing, number = request.app.state.sharing, f"J-{secrets.token_hex(4).upper()}"

@@ -9,6 +9,8 @@ from city.sharing import Sharing
 
 WHY = "health code"
 TESTS, RIDES = "health/tests", "transport/exposures"
+FIELDS = {TESTS: ["infected", "tested_on"], RIDES: ["exposed_on"]}
+"""The fields that a health code needs from each dataset."""
 
 
 @dataclass(frozen=True)
@@ -25,7 +27,10 @@ async def code_of(sharing: Sharing, person: str, case: str) -> Code:
     """Ask two departments about a person. Raises NoGrant if there is no emergency."""
     where = {"id_number": person}
     tests, rides = await asyncio.gather(
-        *(sharing.ask(each, WHY, case=case, where=where) for each in (TESTS, RIDES))
+        *(
+            sharing.ask(dataset, WHY, case=case, where=where, required=fields)
+            for dataset, fields in FIELDS.items()
+        )
     )
     infected = [str(each["tested_on"]) for each in tests if each["infected"]]
     exposed = [str(each["exposed_on"]) for each in rides]

@@ -79,7 +79,11 @@ async def offers(
         }
         try:
             answer = await sharing.ask(
-                f"{operator}/offers", WHY, case=journey["journey"], where=where
+                f"{operator}/offers",
+                WHY,
+                case=journey["journey"],
+                where=where,
+                required=("part", "price"),
             )
         except NoGrant:  # the city has no such operator
             return []
@@ -102,6 +106,8 @@ async def book(http: httpx2.AsyncClient, url: str, journey: dict[str, Any]) -> l
     async def tell(operator: str) -> tuple[str, str]:
         told = {"journey": journey["journey"]}
         answer = await http.post(f"{url}/{operator}/bookings", json=told)
+        if answer.status_code == httpx2.codes.FORBIDDEN:
+            raise NoGrant(f"{operator} may not read journeys")
         answer.raise_for_status()
         return operator, answer.json()["booking"]
 

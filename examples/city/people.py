@@ -14,7 +14,7 @@ SECRET = os.environ.get("SECRET") or secrets.token_hex()
 OFFICIAL = "official"
 """The person who signs in with the word of the desk."""
 
-_NUMBER = re.compile(r"SYN-\d{6}")
+_NUMBER = re.compile(r"SYN-[0-9]{6}")
 _SIGNER = Signer(SECRET, salt="sign-in", digest_method=sha256)
 
 

@@ -19,6 +19,14 @@ class Rule:
     says: str
     holds: Callable[[Facts], bool | None]
 
+    def evaluate(self, facts: Facts) -> bool | None:
+        """Apply the rule. Returns None if a grant withholds a fact or it has an unexpected type."""
+        try:
+            result = self.holds(facts)
+        except (KeyError, TypeError, ValueError):
+            return None
+        return result if isinstance(result, bool) else None
+
 
 @dataclass(frozen=True)
 class Service:
@@ -35,7 +43,7 @@ class Service:
 
     def decide(self, facts: Facts) -> tuple[str, list[bool | None]]:
         """Return `granted`, `refused` or `waits`, and what came of each rule."""
-        found = [rule.holds(facts) for rule in self.rules]
+        found = [rule.evaluate(facts) for rule in self.rules]
         if False in found:
             return "refused", found
         return ("waits" if None in found else "granted"), found

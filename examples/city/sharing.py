@@ -1,6 +1,6 @@
 """How the app gets data from other departments: one call, one grant, one receipt."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 from concordat_client import Answer, AsyncClient, ConcordatError, Grant
@@ -34,12 +34,24 @@ class Sharing:
         except KeyError:
             raise NoGrant(f"{dataset} for {why}") from None
 
-    async def ask(self, dataset: str, why: str, *, case: str, where: Mapping[str, Any]) -> Answer:
+    async def ask(
+        self,
+        dataset: str,
+        why: str,
+        *,
+        case: str,
+        where: Mapping[str, Any],
+        required: Collection[str] = (),
+    ) -> Answer:
         """Get the rows that fit, under the grant for this reason. Raises NoGrant.
 
-        case: the number under which the department finds the exchange again.
+        case: the number under which the department finds the exchange again. required: fields that
+        the grant must include; a provider may approve fewer than were requested.
         """
         grant = await self.grant(dataset, why)
+        if missing := set(required) - set(grant["fields"]):
+            self._grants.clear()
+            raise NoGrant(f"{dataset} for {why}: {', '.join(sorted(missing))} not granted")
         try:
             return await self.node.exchange(
                 grant["grant_id"], purpose=grant["purpose"], case=case, query={"where": dict(where)}

@@ -1,7 +1,8 @@
 """The app's languages. English is the source text; `words.json` has the Chinese one."""
 
 import json
-from datetime import UTC, date, datetime
+import time
+from datetime import date
 from pathlib import Path
 
 LANGUAGES = {"en": "English", "zh-Hans": "简体中文"}
@@ -18,7 +19,7 @@ class Words:
     def __init__(self, tag: str) -> None:
         self.tag = tag if tag in LANGUAGES else "en"
 
-    def __call__(self, text: str, **values: object) -> str:
+    def __call__(self, text: str, /, **values: object) -> str:
         if self.tag != "en":
             text = CHINESE.get(text, text)
         return text.format(**values) if values else text
@@ -32,7 +33,7 @@ class Words:
 
     def clock(self, time_ms: int) -> str:
         """Write the local time of the day. time_ms: Unix time."""
-        return f"{datetime.fromtimestamp(time_ms / 1000, UTC).astimezone():%H:%M}"
+        return time.strftime("%H:%M", time.localtime(time_ms // 1000))
 
     def value(self, value: object) -> str:
         """Write what a department knows, as people read it."""

@@ -1,4 +1,8 @@
-"""People live a day in the city: they use the app's pages, as a browser does."""
+"""People live a day in the city: they use the app's pages, as a browser does.
+
+Visitors act in the same city through the app and the consoles. So the simulated people and
+officials check the current state before they act, and count a refusal instead of raising it.
+"""
 
 import asyncio
 import random
@@ -6,15 +10,15 @@ import re
 import ssl
 import time
 from collections import Counter
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from datetime import date, timedelta
 from itertools import pairwise
 
 import httpx2
-from concordat_client import AsyncClient, GrantRequest
+from concordat_client import AsyncClient, ConcordatError, GrantRequest
 
-from city.health import RIDES, TESTS, WHY
+from city.health import FIELDS, WHY
 from city.journeys import PARTS
 from city.town.members import PORTAL
 from city.town.registers import Person
@@ -74,7 +78,7 @@ class Day:
                 if hour == EPIDEMIC[0]:
                     await self.declare(len(EPIDEMIC) * hour_s)
                 if hour == REVIEW_HOUR:
-                    await self._review()
+                    await self.review()
                 wishes = [self._wish() for _ in range(len(self._people) * share // 100)]
                 if hour in EPIDEMIC:
                     part = 2 if hour == EPIDEMIC[0] else 10
@@ -87,7 +91,7 @@ class Day:
                     await self._free.acquire()
                     group.create_task(self._serve(wish))
                 await _until(began + hour_s * (hour - 6))
-                await self._work_at_desk()
+                await self.work_at_desk()
                 say(self._told(hour + 1))
                 if hour == EPIDEMIC[-1]:
                     say(self._told_epidemic())
@@ -118,12 +122,21 @@ class Day:
         """Let a person sign in and do something."""
         person = self._dice.choice(self._people)
         try:
-            async with self._browser(person.id_number) as browser:
-                await wish(browser, person)
-        except httpx2.HTTPError as error:
-            self.failures[_why(error)] += 1
+            with self._counting_failures():
+                async with self._browser(person.id_number) as browser:
+                    await wish(browser, person)
         finally:
             self._free.release()
+
+    @contextmanager
+    def _counting_failures(self) -> Iterator[None]:
+        """Count a refusal or an outage in `failures`, and let the day continue."""
+        try:
+            yield
+        except httpx2.HTTPError as error:
+            self.failures[_why(error)] += 1
+        except ConcordatError as error:
+            self.failures[error.code] += 1
 
     @asynccontextmanager
     async def _browser(self, card: str) -> AsyncIterator[httpx2.AsyncClient]:
@@ -167,18 +180,19 @@ class Day:
         else:
             self.served["no code"] += 1
 
-    async def _work_at_desk(self) -> None:
+    async def work_at_desk(self) -> None:
         """Decide what no rule decided, and leave the newest three for visitors of the city."""
-        async with self._browser(self._desk) as browser:
-            waiting = _WAITING.findall((await browser.get("/desk")).text)
-            for path in waiting[3:]:
-                await _sent(browser, path, status="granted", reason="I have looked at it.")
+        with self._counting_failures():
+            async with self._browser(self._desk) as browser:
+                waiting = _WAITING.findall((await browser.get("/desk")).text)
+                for path in waiting[3:]:
+                    await _sent(browser, path, status="granted", reason="I have looked at it.")
 
     # The epidemic: two offices open data for a while, and review it afterwards.
 
     async def declare(self, seconds: float) -> None:
         """Declare an emergency for so long. The departments with the data confirm it."""
-        for dataset, fields in ((TESTS, ["infected", "tested_on"]), (RIDES, ["exposed_on"])):
+        for dataset, fields in FIELDS.items():
             provider, _, name = dataset.partition("/")
             wanted: GrantRequest = {
                 "provider": provider,
@@ -192,17 +206,22 @@ class Day:
                 "limits": {"subjects_named": True, "exchanges_max": 100 * len(self._people)},
             }
             situation = "An infection spreads on the buses of the city."
-            async with self._steward(PORTAL) as office, self._steward(provider) as owner:
-                declared = await office.declare_emergency(wanted, situation)
-                await owner.confirm_emergency(declared.record_id)
-            self.emergencies[dataset] = declared.record_id
+            with self._counting_failures():
+                async with self._steward(PORTAL) as office, self._steward(provider) as owner:
+                    grant_id = (await office.declare_emergency(wanted, situation)).record_id
+                    self.emergencies[dataset] = grant_id
+                    if (await owner.grant(grant_id))["status"] == "requested":
+                        await owner.confirm_emergency(grant_id)
 
-    async def _review(self) -> None:
-        """Let the departments say whether it was justified."""
+    async def review(self) -> None:
+        """Let the departments say whether it was justified, unless a visitor already has."""
         findings = "The infection was stopped within a day."
         for dataset, grant_id in self.emergencies.items():
-            async with self._steward(dataset.partition("/")[0]) as owner:
-                await owner.review_emergency(grant_id, "justified", findings)
+            with self._counting_failures():
+                async with self._steward(dataset.partition("/")[0]) as owner:
+                    emergency = (await owner.grant(grant_id))["emergency"]
+                    if emergency and not emergency["verdict"]:
+                        await owner.review_emergency(grant_id, "justified", findings)
 
 
 def _why(error: httpx2.HTTPError) -> str:

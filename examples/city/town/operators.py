@@ -12,12 +12,12 @@ from datetime import date, timedelta
 from pathlib import Path
 from typing import Any
 
-from concordat_client import AsyncClient
-from fastapi import FastAPI
+from concordat_client import AsyncClient, ConcordatError
+from fastapi import FastAPI, HTTPException
 from pydantic import BaseModel
 
 from city.journeys import PARTS, WHY
-from city.sharing import Sharing
+from city.sharing import NoGrant, Sharing
 from city.town.members import PORTAL
 
 PRICES = {
@@ -76,6 +76,12 @@ async def book(operator: str, notice: Notice) -> dict[str, str]:
     """Take a booking: get what the operator needs, and give it a number."""
     journey = notice.journey
     where = {"journey": journey}
-    [part] = await sharing[operator].ask(f"{PORTAL}/journeys", WHY, case=journey, where=where)
-    assert part["journey"] == journey
+    try:
+        answer = await sharing[operator].ask(f"{PORTAL}/journeys", WHY, case=journey, where=where)
+    except NoGrant as error:
+        raise HTTPException(403, str(error)) from None
+    except ConcordatError as error:
+        raise HTTPException(503, error.code) from None
+    if not answer.rows:
+        raise HTTPException(404, "There is no such journey.")
     return {"booking": f"{operator[:2].upper()}-{journey[2:]}"}

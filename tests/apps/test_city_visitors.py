@@ -1,0 +1,130 @@
+"""No action of a visitor ends the city's simulation or causes a server error."""
+
+import asyncio
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import httpx2
+import pytest
+from city.health import RIDES, TESTS
+from city.people import cookie_for
+from city.services import SERVICES
+from city.town.day import Day
+from city.town.members import PORTAL
+from city.town.registers import people
+from city.town.starting import DESK, VISITOR, Town
+from city.words import LANGUAGES, Words
+
+RESIDENTS = people(100)
+JOURNEY = {"day": "2030-05-03", "nights": "2", "adults": "2", "parts": "room"}
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_a_placeholder_may_be_called_text(language: str) -> None:
+    assert "{moved}" in Words(language)("You wrote: “{text}”", text="{moved}")
+
+
+def test_card_numbers_have_only_ascii_digits() -> None:
+    assert cookie_for("SYN-٠٠٠٠٠٩") is None
+
+
+@pytest.mark.parametrize("facts", [{}, {"registered": "yes", "born": 7, "income": "low"}])
+def test_an_official_decides_if_facts_are_withheld_or_malformed(facts: dict[str, Any]) -> None:
+    assert {service.decide(facts)[0] for service in SERVICES.values()} == {"waits"}
+
+
+@pytest.fixture(scope="module")
+def town() -> Iterator[Town]:
+    """A running city, in a folder that the PostgreSQL user can reach."""
+    folder = Path(tempfile.mkdtemp(prefix="city-test-"))
+    town = Town(folder, 12)
+    try:
+        town.open(RESIDENTS, print)
+        yield town
+    finally:
+        town.close()
+        shutil.rmtree(folder)
+
+
+@contextmanager
+def signed_in(town: Town, card: str) -> Iterator[httpx2.Client]:
+    with httpx2.Client(
+        base_url=town.app, follow_redirects=True, trust_env=False, timeout=60
+    ) as browser:
+        browser.post("/sign-in", data={"card": card}).raise_for_status()
+        yield browser
+
+
+def post_as_steward(town: Town, department: str, path: str, body: Any = None) -> Any:
+    """Do what a visitor can do in a department's console."""
+    return town[department].client("steward").post(path, body)
+
+
+def revoke_grants(town: Town, provider: str) -> None:
+    steward = town[provider].client("steward")
+    for grant in list(steward.pages("/v1/grants", provider=provider, status="approved")):
+        steward.post(f"/v1/grants/{grant['grant_id']}/revoke", {"reason": "By a visitor."})
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+class TestRunningCity:
+    """The tests share one city. The last one closes most of its services."""
+
+    def test_a_correction_is_shown_to_the_resident_and_the_desk(self, town: Town) -> None:
+        with signed_in(town, VISITOR) as resident, signed_in(town, DESK) as desk:
+            path = resident.post("/services/rent-allowance").url.path
+            assert "I moved." in resident.post(path, data={"wrong": "I moved."}).text
+            assert "I moved." in desk.get("/desk").text
+            for status in ("refused", "granted"):  # the second decision comes too late
+                form = {"status": status, "reason": "{no}"}
+                desk.post(path.replace("applications", "desk"), data=form).raise_for_status()
+            assert "verdict refused" in resident.get(path).text
+
+    def test_unusual_input_causes_no_server_error(self, town: Town) -> None:
+        identity = {
+            "redirect_uri": f"{town[PORTAL].url}/my-data/sign-in/return",
+            **dict.fromkeys(("state", "nonce", "code_challenge"), "4111111111111111"),
+        }
+        for card in (VISITOR, DESK, "SYN-999999"):
+            with signed_in(town, card) as browser:
+                forms = [browser.post(f"/services/{name}") for name in SERVICES]
+                for change in ({"phone": "\0"}, {"phone": "{中}"}, {"parts": "moon"}):
+                    forms.append(browser.post("/journeys", data=JOURNEY | change))
+                responses = [
+                    *forms,
+                    *(browser.post(form.url.path) for form in forms),
+                    browser.get("/language/中文"),
+                    browser.get("/identity", params=identity, follow_redirects=False),
+                    browser.post("/health-code"),
+                    browser.post("/sign-in", data={"card": "SYN-٠٠٠٠٠٩"}),
+                    browser.get("/"),
+                ]
+            assert [each.url.path for each in responses if each.is_server_error] == [], card
+
+    def test_officials_skip_an_emergency_that_a_visitor_has_reviewed(self, town: Town) -> None:
+        day = Day(town.app, DESK, RESIDENTS, town.steward)
+        asyncio.run(day.declare(600))
+        review = {"verdict": "unjustified", "findings": "By a visitor."}
+        post_as_steward(town, "health", f"/v1/emergencies/{day.emergencies[TESTS]}/review", review)
+        asyncio.run(day.review())
+        assert day.failures == {}
+        rides = town["transport"].client("steward").get(f"/v1/grants/{day.emergencies[RIDES]}")
+        assert rides["emergency"]["verdict"] == "justified"
+
+    def test_the_day_continues_after_revocations_and_withdrawals(self, town: Town) -> None:
+        revoke_grants(town, PORTAL)
+        with signed_in(town, VISITOR) as browser:
+            booking = browser.post(browser.post("/journeys", data=JOURNEY).url.path)
+        assert "the offices have not allowed it" in booking.text
+        revoke_grants(town, "housing")
+        post_as_steward(town, "health", "/v1/datasets/tests/withdraw", {"reason": "By a visitor."})
+        day = Day(town.app, DESK, RESIDENTS, town.steward)
+        output: list[str] = []
+        asyncio.run(day.live(1, output.append))
+        assert output[-1].startswith("23:00")
+        assert day.served["bus-pass"] and day.failures and "status 500" not in day.failures
