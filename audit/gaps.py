@@ -12,18 +12,15 @@ differ. Such a difference is a *gap*: a reason to ask both sides, but no proof o
 
 An exchange belongs to its grant. An item with its id under another grant does not count for it.
 
-Records whose items are archived or withheld cannot be compared. They are counted apart, and an
-exchange that one of them might complete is not called a gap.
+Records whose items are missing cannot be compared. They are counted apart, and an exchange
+that one of them might complete is not called a gap.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from audit.continued import ledger_in
 from audit.forks import Readable
-from audit.items import ITEM_OF, Grants, ItemPlace, blocks, items_of, lines, whole_blocks
-from audit.replay import Replay
-from contracts.archives import held_until
+from audit.items import ITEM_OF, Grants, ItemPlace, blocks, items_of, lines
 from contracts.exchanges import (
     Acknowledgement,
     Item,
@@ -38,7 +35,6 @@ from contracts.limits import Limits, stepped
 from contracts.refusals import Explanation
 from ledger.blocks import BlockHeader
 from ledger.errors import Malformed
-from ledger.genesis import GenesisFile
 from ledger.records import Record
 
 GRACE_MS = 3_600_000
@@ -102,10 +98,6 @@ GAPS: dict[str, Explanation] = {
         "Rows under a grant that limits data subjects, and the receipt counts none.",
         "Ask the provider whom it was about; its limit cannot be checked.",
     ),
-    "items-missing": Explanation(
-        "Items are missing that no archive holds yet: every node should have them.",
-        "Ask another node for the ledger; ask this source why it left them out.",
-    ),
 }
 """Codes of gaps, with their meaning."""
 
@@ -160,15 +152,11 @@ class _Exchange:
     void: tuple[Void, ItemPlace] | None = None
 
 
-def reconcile(
-    source: Readable, *, grace_ms: int = GRACE_MS, genesis: GenesisFile | None = None
-) -> Reconciliation:
+def reconcile(source: Readable, *, grace_ms: int = GRACE_MS) -> Reconciliation:
     """Compare both halves of every exchange in a ledger. Raises Malformed if it lacks a block.
 
     grace_ms: how long a receipt may wait for its acknowledgement, by the ledger's own time.
-    genesis: find out too whether missing items are archived.
     """
-    newest_unheld: ItemPlace | None = None
     found = Reconciliation()
     exchanges: dict[tuple[bytes, bytes], _Exchange] = {}
     grants = Grants()
@@ -187,32 +175,14 @@ def reconcile(
                 found.unheld += 1
                 for line in lines(record):
                     last_unheld[line.grant_id] = header.height
-                    newest_unheld = ItemPlace(
-                        record.record_id, line.grant_id, header.height, header.time_ms
-                    )
                 continue
             for line, part in items:
                 place = ItemPlace(record.record_id, line.grant_id, header.height, header.time_ms)
                 _take(found, exchanges, grants, record, place, line, part)
     for (_, exchange_id), halves in exchanges.items():
         _judge(found, exchange_id, halves, grants, grace_ms=grace_ms, last_unheld=last_unheld)
-    if (
-        genesis is not None
-        and newest_unheld is not None
-        and newest_unheld.time_ms >= _archived_until(source, genesis)
-    ):
-        detail = f"the newest of {found.unheld} records that lack theirs"
-        found.gaps.append(_gap("items-missing", b"", newest_unheld, grants, detail))
     found.gaps.sort(key=lambda gap: gap.height)
     return found
-
-
-def _archived_until(source: Readable, genesis: GenesisFile) -> int:
-    """Return the time, in ms, before which archives hold all items by the ledger's state."""
-    replay = Replay(ledger_in(source, genesis), derive=False)
-    for header, records in whole_blocks(source):
-        replay.execute(header, records)
-    return held_until(replay.view())
 
 
 def _check_hours(

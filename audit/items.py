@@ -1,6 +1,6 @@
 """A ledger's records, block by block, and the items of its exchanges. Pure.
 
-Items are attachments, which may be archived or withheld. So each reader of items has to report how
+Items are attachments, which a source may withhold. So each reader of items has to report how
 many were missing.
 """
 

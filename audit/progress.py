@@ -49,7 +49,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
 
     whole: True if the source is a node's store, of which every key is compared. ends_digest: over
     each block's tree. voter_heights, voter_sets: the voters from each height on. unheld: records
-    whose attachments are missing. newest_unheld: block time and leaf of the last of them.
+    whose attachments are missing. newest_unheld: leaf index of the last of them.
     """
 
     version: Literal[1]
@@ -63,7 +63,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     voter_sets: tuple[VoterSets, ...]
     due_steps: tuple[tuple[int, Step], ...]
     unheld: int = 0
-    newest_unheld: tuple[int, int] = (0, 0)
+    newest_unheld: int | None = None
 
 
 _ENCODER = msgspec.msgpack.Encoder()

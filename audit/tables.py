@@ -216,8 +216,8 @@ class Tables:
         if not self.unheld:
             return ""
         return (
-            f"the exchanges in {self.unheld} records are missing, because their items are not "
-            "here: `concordat audit ask --archive` adds those of an archive"
+            f"the exchanges in {self.unheld} records are missing, because this copy of the "
+            "ledger lacks their items"
         )
 
     def held(self) -> int:

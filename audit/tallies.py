@@ -17,8 +17,7 @@ count the same:
 
 A person of two receipts counts as two people: the ledger does not tell persons apart.
 A request is `denied` if a rule of the ledger refused it, and `failed` if the provider could not
-serve it. Where archived items are missing, `people` and the waiting times lack them, and denials
-have the code `archived`.
+serve it.
 """
 
 from collections import Counter
@@ -51,8 +50,6 @@ from ledger.records import Record
 COUNTED = ("exchange.", "grant.", "emergency.")
 """Beginnings of the kinds of records that are counted."""
 
-ARCHIVED = "archived"
-"""The code of denials whose items are not held any more."""
 
 NUMBER_MAX = 10**12
 """Limit of a number that a single item states. Nobody checks such a number."""
@@ -268,13 +265,13 @@ class Tallier:
                 case Receipts():
                     self._receipts(block, record, line, own)
                 case Acknowledgements():
-                    self._acknowledgements(block, line.grant_id, line.count, own)
+                    self._acknowledgements(block, line.grant_id, own)
                     self._settled(block, line, own)
                 case Voids():
                     self._tally(block.time_ms, self._line_of(line.grant_id)).voided += line.count
                     self._settled(block, line, own)
                 case Denials():
-                    self._denials(block, record.header.department, line.grant_id, line.count, own)
+                    self._denials(block, record.header.department, line.grant_id, own)
 
     def _tally(self, time_ms: int, line: GrantNames | None) -> Usage:
         assert line is not None, "contracts take no receipt without a grant"
@@ -341,7 +338,6 @@ class Tallier:
         block: BlockHeader,
         provider: str,
         grant_id: bytes,
-        count: int,
         items: Sequence[Item | None],
     ) -> None:
         """Count denials. Those of another department's grants count as if there were no grant."""
@@ -349,10 +345,10 @@ class Tallier:
         if line is None or line.provider != provider:
             line = GrantNames("", "", provider, "")
         found = [(each.code, each.count) for each in items if isinstance(each, Denial)]
-        for code, number in found if items else [(ARCHIVED, count)]:
+        for code, number in found:
             number = min(number, NUMBER_MAX)
             tally = self._tally(block.time_ms, line)
-            if code in REFUSALS or code == ARCHIVED:
+            if code in REFUSALS:
                 tally.denied += number
             else:
                 tally.failed += number

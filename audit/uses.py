@@ -44,7 +44,6 @@ from contracts.limits import stepped
 from contracts.registry import CONTRACTS
 from contracts.state import View, datasets_list, grants_list, receipts_list
 from contracts.subjects import proved_tag, tag_of, tag_proof
-from ledger.archives import ItemsMissing
 from ledger.attachments import parse_items
 from ledger.blocks import parse_block_header
 from ledger.codec import Format, encode
@@ -120,8 +119,8 @@ class Due:
 def due(ledger: Get, view: View, store: Get, *, provider: str, until_ms: int) -> Iterator[Due]:
     """Yield the receipts that a provider's index up to a moment needs and a store's index lacks.
 
-    ledger: of the ledger's store, with archived items. view: the state as of a block after that
-    moment. store: of the index. Raises ItemsMissing.
+    ledger: of the ledger's store. view: the state as of a block after that moment. store: of the
+    index. Raises Malformed if the ledger lacks a record's items.
     """
     for known in _grants(ledger, view, provider):
         if not disclosed(known, until_ms):
@@ -185,7 +184,7 @@ def _line(
     line = int.from_bytes(item[32:], "big")
     attached = ledger(attached_key(place.leaf_index))
     if attached is None:
-        raise ItemsMissing("archive", f"the items of record {record.record_id.hex()} are missing")
+        raise Malformed("ledger", f"the items of record {record.record_id.hex()} are missing")
     first = sum(each.count for each in body.lines[:line])
     items = parse_items(attached)[first : first + body.lines[line].count]
     return (
@@ -200,11 +199,11 @@ def _line(
 
 
 def receipt_of(ledger: Get, use: bytes) -> tuple[bytes, Receipt]:
-    """Return the ledger's id and the receipt of a use that an index has. Raises ItemsMissing."""
+    """Return the ledger's id and the receipt of a use that an index has. Raises Malformed."""
     place = find_record(ledger, use[:HASH_BYTES])
     attached = None if place is None else ledger(attached_key(place.leaf_index))
     if place is None or attached is None:
-        raise ItemsMissing("archive", f"the items of record {use[:HASH_BYTES].hex()} are missing")
+        raise Malformed("ledger", f"the items of record {use[:HASH_BYTES].hex()} are missing")
     receipt = read_item(parse_items(attached)[int.from_bytes(use[HASH_BYTES:], "big")])
     assert isinstance(receipt, Receipt), "an index has receipts alone"
     return parse_leaf(read_leaf(ledger, place.leaf_index)).header.ledger_id, receipt
@@ -385,7 +384,7 @@ def _is_whole(shown: UnderGrant) -> bool:
 
 
 class LedgerUse(NamedTuple):
-    """A use as the ledger has it. receipt: None if its items are archived elsewhere."""
+    """A use as the ledger has it. receipt: None if the item is not a valid receipt."""
 
     time_ms: int
     line: ReceiptLine

@@ -31,7 +31,7 @@ from audit.reading import judged_segments
 from audit.replay import Replay
 from audit.scratch import Scratch, ScratchTable
 from audit.segments import Judge, Leaf, judge_at_once, reread
-from contracts.consortium import check_genesis, next_step, node, setting
+from contracts.consortium import check_genesis, next_step, node
 from contracts.continuing import check_end
 from contracts.machine import Candidate, continued_tip, parse_tip, tip_after
 from ledger import store_keys
@@ -208,7 +208,7 @@ class Audit:
         self._voters = VoterHistory([self._replay.tip.voters])
         self._due_steps: dict[int, Step] = {}
         self._attachments = self._unheld = 0
-        self._newest_unheld = (0, 0)
+        self._newest_unheld: int | None = None
         self.report = Report(genesis.ledger_id, genesis.fingerprint)
 
     def run(self) -> Report:
@@ -395,13 +395,10 @@ class Audit:
         tip, report = self._tip, self.report
         report.height, report.tree_size = tip.height, tip.tree_size
         report.root, report.time_ms = tip.tree().root(), tip.time_ms
-        missing = f", {self._unheld} missing (see --archive)" if self._unheld else ""
-        kept_from_ms = tip.time_ms - setting(self._replay.view(), "items-kept-min-ms")
-        unheld_ms, leaf = self._newest_unheld
-        if self._level != "structure" and self._unheld and unheld_ms >= kept_from_ms:
+        missing = f", {self._unheld} missing" if self._unheld else ""
+        if self._level != "structure" and self._newest_unheld is not None:
             self._forget_progress()  # the auditor may fetch the items, and audit again
-            detail = "its items are missing, and they are too new for an archive"
-            self._find("key-missing", f"leaf {leaf}", detail)
+            self._find("key-missing", f"leaf {self._newest_unheld}", "its items are missing")
         report.steps["leaves"] = (
             f"{report.records} records, their signatures not checked"
             if self._level == "structure"
@@ -426,7 +423,7 @@ class Audit:
             if record.header.attached is not None and record.attached is None:
                 self._unheld += 1
                 if leaf.finding is None:
-                    self._newest_unheld = header.time_ms, leaf.index
+                    self._newest_unheld = leaf.index
             if not leaf.signed:
                 self._find("bad-signature", f"leaf {leaf.index}", f"of {record.header.department}")
         self._links(place, last.index - len(records), header, len(records))

@@ -1,6 +1,6 @@
 """`concordat audit verify`: proves a whole ledger from its bytes."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
 from pathlib import Path
@@ -21,7 +21,7 @@ from audit.workers import Cores, DaskCluster
 from cli.client import target_options
 from cli.proofs import GenesisOption, read_genesis
 from cli.show import Failure, JsonOption, console, emit_json
-from cli.targets import ArchiveOption, opened
+from cli.targets import opened
 from ledger.checkpoints import Checkpoint
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
@@ -63,7 +63,6 @@ LEVELS = ("structure", "signatures", "full")
     "continues it. Progress that this auditor did not seal is refused. After a finished audit of a "
     "data directory the next one begins anew, because the directory may have changed.",
 )
-@ArchiveOption
 @target_options
 @JsonOption
 def verify(
@@ -74,7 +73,6 @@ def verify(
     forget: bool,
     dask: str | None,
     resume: Path | None,
-    archives: tuple[Path, ...],
     token: str | None,
     as_json: bool,
 ) -> None:
@@ -97,7 +95,7 @@ def verify(
         secret = None if resume is None else kept.secret()
         with ScratchFolder(resume) as scratch:
             first = 0 if secret is None else max(0, leaves_done(scratch, secret) - 1)
-            with open_ledger(target, token, first=first, archives=archives) as source:
+            with open_ledger(target, token, first=first) as source:
                 present = ledger_in(source, genesis)
                 report = _run(
                     present,
@@ -134,14 +132,12 @@ def verify(
 
 
 @contextmanager
-def certified(
-    target: str, token: str | None, genesis: GenesisFile, archives: Sequence[Path] = ()
-) -> Iterator[Readable]:
+def certified(target: str, token: str | None, genesis: GenesisFile) -> Iterator[Readable]:
     """Open a ledger, verify it in full, and provide it up to its newest certificate.
 
     For commands that accuse somebody: a node can invent all blocks after that. Raises Failure.
     """
-    with opened(target, token, genesis, archives) as source:
+    with opened(target, token, genesis) as source:
         present = ledger_in(source, genesis)
         yield UpTo(source, newest_certified(genesis, source, target, present))
 

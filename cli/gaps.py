@@ -10,7 +10,6 @@ from cli.audit import certified
 from cli.client import target_options
 from cli.proofs import GenesisOption, read_genesis
 from cli.show import JsonOption, console, emit_json
-from cli.targets import ArchiveOption
 from contracts.refusals import moment
 
 
@@ -23,14 +22,12 @@ from contracts.refusals import moment
     type=click.IntRange(min=0),
     help="How long a receipt may wait for its acknowledgement, by the ledger's time.",
 )
-@ArchiveOption
 @GenesisOption
 @target_options
 @JsonOption
 def gaps(
     target: str,
     grace_minutes: int,
-    archives: tuple[Path, ...],
     genesis_path: Path,
     token: str | None,
     as_json: bool,
@@ -46,8 +43,8 @@ def gaps(
         --grace-minutes 1440 --json
     """
     genesis = read_genesis(genesis_path)
-    with certified(target, token, genesis, archives) as source:
-        found = reconcile(source, grace_ms=60_000 * grace_minutes, genesis=genesis)
+    with certified(target, token, genesis) as source:
+        found = reconcile(source, grace_ms=60_000 * grace_minutes)
     if as_json:
         emit_json(_as_json(target, found))
     else:

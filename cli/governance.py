@@ -9,7 +9,7 @@ import click
 from audit.sources.paths import ExistingFile
 from cli.client import Client, connect, node_options
 from cli.consortium import bearing
-from cli.show import Failure, JsonOption, MomentType, console, emit_json, fields, table
+from cli.show import Failure, JsonOption, console, emit_json, fields, table
 from cli.writing import Writer, decides, writes
 from contracts.refusals import moment
 
@@ -194,24 +194,6 @@ def propose_rules(writer: Writer, number: int, call_off: bool, reason: str) -> N
     _propose(writer, reason, "raise-rules", number=number, calls_off=call_off)
 
 
-@propose.command("archive-items")
-@click.argument("until_ms", metavar="UNTIL", type=MomentType())
-@click.option("--holder", "holders", multiple=True, help="Keeps them; three or more.")
-@ReasonOption
-@decides
-def archive_items(writer: Writer, until_ms: int, holders: tuple[str, ...], reason: str) -> None:
-    """Remove the items of records before UNTIL from all nodes but the holders'.
-
-    UNTIL is a day or moment in UTC. Items are the single receipts, acknowledgements and denials.
-    They leave once three holders have signed that they have them. Records and proofs stay.
-
-    \b
-    concordat consortium propose archive-items 2027-01-01 --holder health \\
-        --holder housing --holder transport --reason "room on the disks"
-    """
-    _propose(writer, reason, "archive-items", until_ms=until_ms, holders=sorted(holders))
-
-
 @propose.command("name-issuer")
 @click.argument("file", type=ExistingFile)
 @ReasonOption
@@ -373,10 +355,6 @@ def _show_consortium(known: dict[str, Any]) -> None:
             f"force on {moment(following['earliest_ms'])} at the earliest; {able} of {sets[0]} "
             "voters know them"
         )
-    for archive in known["archives"]:
-        signed = ", ".join(archive["signed"]) or "nobody"
-        state = "held by" if archive["digest"] else "still at every node; signed so far by"
-        console.print(f"items before {moment(archive['until_ms'])}: {state} {signed}")
 
 
 def _nodes(department: dict[str, Any]) -> list[str]:

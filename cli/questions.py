@@ -26,7 +26,7 @@ from cli.audit import newest_certified
 from cli.client import target_options
 from cli.proofs import GenesisOption, read_genesis, write_new
 from cli.show import Failure, MomentType, console, emit_json, errors, explain_counts, table
-from cli.targets import ArchiveOption, opened
+from cli.targets import opened
 from contracts.refusals import moment
 from ledger.genesis import GenesisFile
 
@@ -67,11 +67,6 @@ DEFAULTS = {"days": 30, "from_ms": ALWAYS[0], "to_ms": ALWAYS[1]}
 """Defaults of a question's parameters."""
 
 _CHECK_GIVEN = "Check what was given; `audit sql --help` lists tables and columns."
-
-_CHECK_ARCHIVES = (
-    "Give each archive with --archive; `concordat consortium status` says who holds them. If items "
-    "are still missing, ask another department for its ledger."
-)
 
 REEXECUTED = "every leaf up to this height was executed again; signatures were not judged"
 """The basis of an answer without proof."""
@@ -155,7 +150,6 @@ def _listed(title: str, entries: Mapping[str, str]) -> str:
     type=click.Path(path_type=Path, file_okay=False),
     help="Prove that the answer is complete; folder for the files that do.",
 )
-@ArchiveOption
 @GenesisOption
 @FileFormOption
 @OutputOption
@@ -164,7 +158,6 @@ def ask(
     question: str,
     target: str,
     proof: Path | None,
-    archives: tuple[Path, ...],
     genesis_path: Path,
     form: str,
     output: Path | None,
@@ -200,14 +193,12 @@ def ask(
     parameters = _parameters(question, asked, given)
     _check_output(form, output)
     genesis = read_genesis(genesis_path)
-    with opened(target, token, genesis, archives) as source:
+    with opened(target, token, genesis) as source:
         height = None if proof is None else _verified_height(genesis, source, proof, target)
         with _opened(source, genesis, height_max=height) as found:
             _check_named(found, parameters)
             complete, lack = REEXECUTED, asked.lack(found.tables)
             if proof is not None:
-                if lack:
-                    raise Failure(f"the answer is not complete: {lack}", _CHECK_ARCHIVES)
                 complete = f"complete by full verification up to height {height}"
                 if asked.listed:
                     count = _prove(question, parameters, genesis, source, found, proof)
@@ -297,7 +288,6 @@ def _enclose(genesis: GenesisFile, source: LedgerSource, folder: Path) -> None:
 )
 @click.argument("query")
 @click.argument("target")
-@ArchiveOption
 @GenesisOption
 @FileFormOption
 @OutputOption
@@ -305,7 +295,6 @@ def _enclose(genesis: GenesisFile, source: LedgerSource, folder: Path) -> None:
 def sql(
     query: str,
     target: str,
-    archives: tuple[Path, ...],
     genesis_path: Path,
     form: str,
     output: Path | None,
@@ -324,14 +313,13 @@ def sql(
     """
     _check_output(form, output)
     genesis = read_genesis(genesis_path)
-    with opened(target, token, genesis, archives) as source, _opened(source, genesis) as found:
+    with opened(target, token, genesis) as source, _opened(source, genesis) as found:
         complete = "\n".join(filter(None, (REEXECUTED, found.tables.lack())))
         _answer(query, query, {}, found, form, output, complete)
 
 
 @click.command(name="tables")
 @click.argument("target")
-@ArchiveOption
 @GenesisOption
 @click.option(
     "-o",
@@ -343,7 +331,6 @@ def sql(
 @target_options
 def tables_command(
     target: str,
-    archives: tuple[Path, ...],
     genesis_path: Path,
     output: Path,
     token: str | None,
@@ -358,7 +345,7 @@ def tables_command(
     if output.exists():
         raise Failure(f"{output} is there already", "Choose another name; nothing is overwritten.")
     genesis = read_genesis(genesis_path)
-    with opened(target, token, genesis, archives) as source, _opened(source, genesis) as found:
+    with opened(target, token, genesis) as source, _opened(source, genesis) as found:
         found.database.save(output)
         counts = ", ".join(
             f"{found.database.ask(f'FROM {name} SELECT count(*)').rows[0][0]} {name}"

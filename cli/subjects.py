@@ -14,7 +14,6 @@ from cli.audit import certified
 from cli.client import ReasonOption, connect, node_options, target_options
 from cli.proofs import GenesisOption, read_genesis
 from cli.show import Failure, JsonOption, console, emit_json, table
-from cli.targets import ArchiveOption
 from contracts.refusals import moment
 from ledger.errors import Malformed
 
@@ -85,14 +84,12 @@ def _removed_unless_whole(path: Path) -> Iterator[None]:
 @click.command()
 @click.argument("target")
 @click.argument("shown", type=click.Path(path_type=Path, dir_okay=False))
-@ArchiveOption
 @GenesisOption
 @target_options
 @JsonOption
 def subjects(
     target: str,
     shown: Path,
-    archives: tuple[Path, ...],
     genesis_path: Path,
     token: str | None,
     as_json: bool,
@@ -110,7 +107,7 @@ def subjects(
     docs/ERRORS.md.
     """
     genesis = read_genesis(genesis_path)
-    with _lines(shown) as lines, certified(target, token, genesis, archives) as source:
+    with _lines(shown) as lines, certified(target, token, genesis) as source:
         found = recount(source, _openings(shown, lines))
     if as_json:
         emit_json(_as_json(target, found))

@@ -1,25 +1,13 @@
 """Opening of the ledger that a person names, for commands that read it."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
-
-import click
 
 from audit.sources.opening import open_ledger
-from audit.sources.paths import ExistingFolder
 from audit.verify import LedgerSource, Unreachable, Unreadable
 from cli.show import Failure
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
-
-ArchiveOption = click.option(
-    "--archive",
-    "archives",
-    multiple=True,
-    type=ExistingFolder,
-    help="Folder of an archive with old items, to read them too; repeatable.",
-)
 
 
 @contextmanager
@@ -27,15 +15,13 @@ def opened(
     target: str,
     token: str | None,
     genesis: GenesisFile | None = None,
-    archives: Sequence[Path] = (),
 ) -> Iterator[LedgerSource]:
     """Open a data directory, an export or a running node, and close it afterwards.
 
-    genesis: refuse every other ledger. archives: folders with items that the ledger lacks.
-    Raises Failure or Unreadable.
+    genesis: refuse every other ledger. Raises Failure or Unreadable.
     """
     try:
-        with open_ledger(target, token, genesis=genesis, archives=archives) as source:
+        with open_ledger(target, token, genesis=genesis) as source:
             yield source
     except LedgerError as error:
         raise Failure(

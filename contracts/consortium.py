@@ -138,13 +138,6 @@ SETTINGS: dict[str, SettingRule] = {
         31 * _DAY_MS,
         "how often providers publish the index of the uses of data about persons",
     ),
-    "items-kept-min-ms": SettingRule(
-        366 * _DAY_MS,
-        0,
-        100 * 366 * _DAY_MS,
-        "how long each node keeps the items of records at the least; fixed by genesis",
-        is_fixed=True,
-    ),
     "key-ballots-percent": SettingRule(
         50, 50, 99, "share of the departments in force, in percent, beyond which a key is revoked"
     ),

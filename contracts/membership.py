@@ -19,9 +19,8 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from contracts import archives, issuers
+from contracts import issuers
 from contracts.adoption import DocumentKind, adopt
-from contracts.archives import Holders
 from contracts.consortium import (
     DEPARTING_MAX,
     DEPARTMENT_KEYS_MAX,
@@ -177,24 +176,13 @@ class RaiseRules(Format, frozen=True, tag=12):
     calls_off: bool = False
 
 
-class ArchiveItems(Format, frozen=True, tag=13):
-    """The decision that the items of old records leave the nodes' stores (`contracts.archives`).
-
-    until_ms: Unix time; items of earlier blocks leave. holders: at least three departments that
-    keep them, sorted.
-    """
-
-    until_ms: Natural
-    holders: Holders
-
-
-class NameIssuer(Format, frozen=True, tag=14):
+class NameIssuer(Format, frozen=True, tag=13):
     """The naming of a sign-in issuer, or the replacement of its keys and portals."""
 
     issuer: Issuer
 
 
-class EndIssuer(Format, frozen=True, tag=15):
+class EndIssuer(Format, frozen=True, tag=14):
     """The end of a sign-in issuer."""
 
     url: Annotated[str, Meta(max_length=200)]
@@ -213,7 +201,6 @@ Action = (
     | ChangeSetting
     | AdoptDocument
     | RaiseRules
-    | ArchiveItems
     | NameIssuer
     | EndIssuer
 )
@@ -244,7 +231,6 @@ ACTIONS: dict[type[Action], ActionRule] = {
     ChangeSetting: ActionRule("change-setting", "setting-ballots-percent"),
     AdoptDocument: ActionRule("adopt-document", "setting-ballots-percent"),
     RaiseRules: ActionRule("raise-rules", "setting-ballots-percent"),
-    ArchiveItems: ActionRule("archive-items", "setting-ballots-percent"),
     NameIssuer: ActionRule("name-issuer", "key-ballots-percent"),
     EndIssuer: ActionRule("end-issuer", "key-ballots-percent"),
 }
@@ -301,8 +287,6 @@ def perform(context: Context, action: Action) -> Refusal | None:
         case RaiseRules():
             decide = call_off_rules if action.calls_off else raise_rules
             return decide(context, action.number)
-        case ArchiveItems():
-            return archives.decide(context, action.until_ms, action.holders)
         case NameIssuer():
             return issuers.name(context, action.issuer)
         case EndIssuer():

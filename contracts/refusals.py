@@ -196,11 +196,6 @@ REFUSALS: dict[str, Explanation] = {
         "The department put forward no such document, or has replaced it.",
         "Publish it again, or propose the newer one.",
     ),
-    "invalid-archive": Explanation(
-        "Genesis keeps items for longer. Or the holders are fewer than three, not sorted, one has "
-        "no node, or none has the archive that they take over.",
-        "Name an earlier moment, and three departments or more that run a node.",
-    ),
     "invalid-issuer": Explanation(
         "A key of the sign-in issuer is damaged, or its description contradicts itself.",
         "Take the keys from the address that the issuer names as `jwks_uri`.",
@@ -208,14 +203,6 @@ REFUSALS: dict[str, Explanation] = {
     "unknown-issuer": Explanation(
         "No sign-in issuer in force has this address.",
         "Compare it with `issuers` in GET /v1/consortium.",
-    ),
-    "unknown-archive": Explanation(
-        "Ballots decided no such archive, or its holders have another digest.",
-        "Compare the archives on the ledger: `concordat consortium status`.",
-    ),
-    "not-a-holder": Explanation(
-        "The ballots did not name this department as a holder of the archive.",
-        "Nothing: other departments hold it.",
     ),
     "unknown-dataset": Explanation(
         "There is no such dataset.", "List the catalogue: `concordat dataset list`."

@@ -11,7 +11,6 @@ from typing import Any
 from contracts import (
     acts,
     adoption,
-    archives,
     catalog,
     consortium,
     emergencies,
@@ -78,7 +77,6 @@ CONTRACTS: Mapping[str, Contract] = {
     "consortium.withdraw": _contract(governance.Withdraw, governance.withdraw, by_host=False),
     "key.add": _contract(keys.KeyAdd, keys.add, by_host=False),
     "key.recover": _contract(keys.KeyRecover, keys.recover, while_suspended=True),
-    "archive.hold": _contract(archives.ArchiveHold, archives.hold, by_host=False),
     "key.revoke": _contract(keys.KeyRevoke, keys.revoke, while_suspended=True, by_host=False),
     "node.supports": _contract(
         consortium.NodeSupports, consortium.supports, while_suspended=True, by_host=False

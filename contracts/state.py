@@ -31,9 +31,6 @@ slash, so each key has one meaning. Values are `ledger.codec` formats.
 | `candidate/` kind `/` department                | CandidateDocument                       |
 | `emergencies/` consumer                         | Unreviewed                              |
 | `question/` question id                         | QuestionState                           |
-| `archive/` until_ms, 8 bytes                    | Archive                                 |
-| `archives/decided`                              | until_ms of the newest one, 8 bytes     |
-| `archives/held`                                 | that of the newest held one, 8 bytes    |
 | `list/proposals`                                | ListHead of proposal ids                |
 | `list/datasets/` publisher                      | ListHead of names                       |
 | `list/grants/` publisher `/` dataset            | ListHead of grant ids                   |
@@ -77,8 +74,6 @@ ISSUERS = b"roster/issuers"
 PROPOSALS_LIST = b"list/proposals"
 INDEXES_LIST = b"list/indexes"
 NEXT_RULES = b"rules/next"
-DECIDED_ARCHIVE = b"archives/decided"
-HELD_ARCHIVE = b"archives/held"
 
 
 class View(Protocol):
@@ -381,11 +376,6 @@ def emergencies_key(consumer: str) -> bytes:
 def question_key(question_id: bytes) -> bytes:
     """Return the key of a question."""
     return b"question/" + question_id
-
-
-def archive_key(until_ms: int) -> bytes:
-    """Return the key of the archive up to a moment."""
-    return b"archive/" + until_ms.to_bytes(8, "big")
 
 
 def datasets_list(publisher: str) -> bytes:

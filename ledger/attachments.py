@@ -1,7 +1,7 @@
 """Attachments of records: a list of ordered items, or one document.
 
 Items have an RFC 6962 root, so that a single receipt of a batch can be proved alone. They may be
-archived or withheld later, and no contract reads them. A document is found by its digest and always
+withheld from a copy, and no contract reads them. A document is found by its digest and always
 stays. Contracts may read it. Nodes check both against the header when they execute the record.
 Auditors check again wherever the bytes are still held.
 """

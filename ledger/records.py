@@ -7,9 +7,9 @@
     record id = of the header and its time                              `ledger.store_keys`
 
 The tree contains the leaf alone. The leaf has the digest of the attachment (`ledger.attachments`),
-which can therefore be withheld or archived later while every proof still holds. The header names
-the record key that signs it, so the bytes alone show whether the signature is *valid*. The
-contracts decide from the state just before the record whether the key is *authorised*.
+which can therefore be withheld while every proof still holds. The header names the record key that
+signs it, so the bytes alone show whether the signature is *valid*. The contracts
+decide from the state just before the record whether the key is *authorised*.
 """
 
 from typing import Annotated, Literal

@@ -125,12 +125,6 @@ before that has ended.
 JOINED_MARK = MARK + b"joined"
 """The tip with whose state this node joined, until it has all blocks before it, too."""
 
-REMOVED_MARK = MARK + b"removed"
-"""Progress of the removal of archived items: until when, and the next leaf (8 bytes each)."""
-
-COMPACTED_MARK = MARK + b"compacted"
-"""The first leaf whose removed items may still be in the store's files (8 bytes)."""
-
 FIRST_ENTRY_MARK = MARK + b"first-entry"
 """The start of the kept Raft log: index and term just before its first entry, and its hash."""
 
@@ -272,20 +266,6 @@ def read_leaf(get: Get, index: int) -> bytes:
     leaf = get(leaf_key(LeafIndex(index)))
     assert leaf is not None, "the ledger holds every leaf that it names"
     return leaf
-
-
-def items_removed(get: Get) -> tuple[int, LeafIndex]:
-    """Return the time, in ms, before which archived items leave a store, and the next leaf for it.
-
-    The leaves before that one have none any more. Both are 0 if no items have left.
-    """
-    mark = get(REMOVED_MARK) or bytes(16)
-    return read_number(mark[:8]), LeafIndex(read_number(mark[8:]))
-
-
-def items_compacted(get: Get) -> LeafIndex:
-    """Return the first leaf whose removed items may still be in the store's files."""
-    return LeafIndex(read_number(get(COMPACTED_MARK) or bytes(8)))
 
 
 def read_document(get: Get, digest: bytes) -> bytes:

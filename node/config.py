@@ -45,7 +45,6 @@ class NodeSection:
     data: str = _setting("data", "the folder of the ledger's store")
     tokens: str = _setting("tokens.json", "the file of hashed bearer tokens")
     spool: str = _setting("spool", "the folder of the encrypted vault and results under way")
-    archives: str = _setting("archives", "the folder of old items that this department holds")
     backups_for: str = _setting(
         "", "the public key that backups are encrypted for, `age1…`; `init` names the recovery key"
     )

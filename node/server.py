@@ -42,9 +42,7 @@ from node.operator.reloading import reloading
 from node.peers.rpc import RpcHandler, method_of
 from node.replica.errors import JoinedAstray
 from node.shell.announcing import announce
-from node.shell.archiving import ARCHIVE, Archives, tend_archives
 from node.shell.continued import serve_continuation, watch_continuation
-from node.shell.copies import watch_holders
 from node.shell.fetching import BLOCKS, Fetching
 from node.shell.files import private_folder
 from node.shell.identity import Author, Identity, load_identity
@@ -78,8 +76,6 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
     _check_temporary_folder()
     node = Node(config, store)
     try:
-        archives = Archives(config.path(config.node.archives), node.alarms)
-        node.store.archived = archives.get
         service = _assemble(node, config)
         fetching, states = Fetching(node), States(node)
     except BaseException:
@@ -87,9 +83,7 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
         raise
     try:
         await node.start(
-            _exchanges(service)
-            | states.handlers
-            | {BLOCKS: fetching.serve, ARCHIVE: archives.serve},
+            _exchanges(service) | states.handlers | {BLOCKS: fetching.serve},
             always={
                 HEALTH: service.health.serve,
                 CONTINUATION: serve_continuation(node),
@@ -100,8 +94,6 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
             each.provider.recover()
         works: list[Worker] = [
             partial(announce, node, service.author),
-            partial(tend_archives, node, service.author, archives),
-            partial(watch_holders, node),
             fetching.run,
             service.witnessed.run,
             service.health.run,

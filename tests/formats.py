@@ -325,7 +325,6 @@ PARTS: dict[str, Callable[[], str]] = {
         "contracts.governance:Propose Ballot Withdraw",
         "contracts.keys",
         "contracts.consortium:NodeSupports",
-        "contracts.archives:ArchiveHold",
         "contracts.acts:NodeAct",
         "contracts.adoption:DocumentPublish",
         "contracts.calendars",
@@ -361,7 +360,6 @@ PARTS: dict[str, Callable[[], str]] = {
         "contracts.questions:QuestionState GivenAnswer",
         "contracts.indexes:IndexState SubjectUses",
         "contracts.adoption:CandidateDocument",
-        "contracts.archives:Archive Holder",
         "contracts.vocabularies:Terms",
         "contracts.machine:Tip",
     ),
@@ -375,7 +373,6 @@ PARTS: dict[str, Callable[[], str]] = {
         "node.exchange.showing:ToldWanted Told",
         "audit.uses:ShownUses UnderGrant PersonsUses ProvenUses",
     ),
-    "formats of archives": partial(formats, "ledger.archives"),
     "frames": partial(table_of, "node.peers.frames"),
     "formats of peers": partial(
         formats,

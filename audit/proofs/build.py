@@ -423,7 +423,7 @@ class Prover:
         raise Unprovable(
             f"the store holds no receipt of exchange {exchange_id.hex()} up to height "
             f"{self._certificate.height}",
-            "Compare the id. If the items are archived, ask a department that holds them.",
+            "Check the id, or try another department's copy of the ledger.",
         )
 
     def _item(

@@ -5,7 +5,7 @@ certificate's bytes, or a file of an auditor's memory.
 """
 
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,7 +13,6 @@ from stat import S_ISDIR
 
 from audit.forks import ledger_of
 from audit.memory import parse_remembered
-from audit.sources.archived import ArchiveFolder, WithArchives
 from audit.sources.directory import DirectorySource
 from audit.sources.exported import ExportSource
 from audit.sources.live import LiveSource
@@ -52,20 +51,18 @@ def open_ledger(
     genesis: GenesisFile | None = None,
     statements: bool = False,
     first: int = 0,
-    archives: Sequence[Path] = (),
 ) -> Iterator[LedgerSource]:
     """Open the ledger in a data directory, an export or a running node. Raises Unreadable.
 
     token: an auditor's, or `@file`; needed for a running node. genesis: refuse every other ledger.
     statements: whether to ask a running node for signed statements too; a directory has them
     anyway. first: the first leaf that the caller reads; a running node is not asked for earlier
-    ones. archives: folders with old items that the ledger no longer has.
+    ones.
     """
     with _opened(target, token, statements=statements, first=first) as source:
         if genesis is not None:
             check_ledger(target, ledger_of(source), genesis)
-        folders = [ArchiveFolder(each) for each in archives]
-        yield WithArchives(source, folders) if folders else source
+        yield source
 
 
 def check_ledger(target: str, ledger_id: bytes | None, genesis: GenesisFile) -> None:

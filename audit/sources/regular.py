@@ -10,19 +10,15 @@ class Irregular(OSError):
     """A link, a device or a file that is too large."""
 
 
-def read_regular(path: Path, bytes_max: int, *, at: int = 0, size: int = -1) -> bytes:
-    """Return the content of a regular file. Raises OSError, Irregular for any other.
-
-    at, size: the first byte, and how many; all if negative.
-    """
+def read_regular(path: Path, bytes_max: int) -> bytes:
+    """Return the content of a regular file. Raises OSError, Irregular for any other."""
     with open(path, "rb", opener=_unfollowed) as file:
         facts = os.fstat(file.fileno())
         if not S_ISREG(facts.st_mode):
             raise Irregular(errno.EINVAL, "it is no regular file")
         if facts.st_size > bytes_max:
             raise Irregular(errno.EFBIG, f"it has more than {bytes_max} bytes")
-        file.seek(at)
-        return file.read(facts.st_size if size < 0 else size)
+        return file.read(facts.st_size)
 
 
 def _unfollowed(path: str, flags: int) -> int:

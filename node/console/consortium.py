@@ -38,7 +38,6 @@ ACTIONS = {
     "change-setting": N_("%(what)s: %(value)s from now on"),
     "adopt-document": N_("Adopt the %(what)s"),
     "raise-rules": N_("Use version %(what)s of the ledger’s rules"),
-    "archive-items": N_("Archive the details of old exchanges, with %(what)s"),
     "name-issuer": N_("Let people sign in with %(what)s to see the uses of their data"),
     "end-issuer": N_("Let nobody sign in with %(what)s any more"),
 }

@@ -72,7 +72,6 @@ REASONS = (
 """All that `verify.js` says against a proof, for translation. `{…}` stands for what differs."""
 
 KINDS = {
-    "archive.hold": N_("that it holds old details"),
     "consortium.ballot": N_("a vote"),
     "consortium.propose": N_("a proposal"),
     "consortium.withdraw": N_("the end of its proposal"),

@@ -48,7 +48,6 @@ from contracts.indexes import (
 )
 from contracts.refusals import moment
 from contracts.state import View
-from ledger.archives import ItemsMissing
 from ledger.blocks import block_hash, parse_block_header
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import LedgerError, Malformed
@@ -289,7 +288,7 @@ class Indexing:
     async def _publish(self, until_ms: int) -> None:
         """Bring the own index up to a moment, and record it unless another node of it has.
 
-        Each node does it each time: later the items may be in an archive. Raises as `_extended`.
+        Raises as `_extended`.
         """
         own = self._author.department
         before = newest_index(self._node.view(), own)
@@ -358,7 +357,7 @@ class Indexing:
     def _extended(self, provider: str, until_ms: int) -> tuple[bytes, int]:
         """Bring an index up to a moment. Returns its root, and the receipts without tags. Blocks.
 
-        Raises RpcError, PeerUnavailable, Unavailable, ItemsMissing.
+        Raises RpcError, PeerUnavailable, Unavailable, Malformed.
         """
         store = self._store(provider)
         worked_s = time.thread_time()
@@ -381,14 +380,11 @@ class Indexing:
     def has_uses(self, provider: str, until_ms: int) -> bool:
         """Return True if a provider's index would not be empty. Blocks."""
         with self._due(provider, until_ms, lambda _: None) as lines:
-            try:
-                return any(True for _ in lines)
-            except ItemsMissing:
-                return True
+            return any(True for _ in lines)
 
     @contextlib.contextmanager
     def _due(self, provider: str, until_ms: int, store: Get) -> Iterator[Iterator[Due]]:
-        """Find what an index lacks. A snapshot also has the archived items that this node holds."""
+        """Find what an index lacks."""
         with contextlib.closing(self._node.store.snapshot()) as ledger:
             view = StateView(ledger)
             yield due(ledger.get, view, store, provider=provider, until_ms=until_ms)

@@ -39,7 +39,7 @@ and fewer files are cheaper."""
 IF_DAMAGED = (
     "The ledger and this node's keys are whole: keep them. Stop the node, put a copy of this "
     "folder in its place, or move it elsewhere, and start the node. Without it, the node finds on "
-    "the ledger what was sent in bulk, but not what is archived: do not send that again."
+    "the ledger what was sent in bulk."
 )
 """The remedy for a journal that does not open."""
 

@@ -25,7 +25,6 @@ from contracts.consortium import speaks_for
 from contracts.exchanges import SIGN_IN_MAX, ExchangeRequest
 from contracts.grants import grant
 from contracts.indexes import COVERED, disclosed
-from ledger.archives import ItemsMissing
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.store_keys import Get, read_number
@@ -213,7 +212,7 @@ class Showing:
         """
         try:
             _, receipt = receipt_of(ledger, use)
-        except ItemsMissing:
+        except Malformed:
             return (), False
         entry = self._vault.get(receipt.exchange_id)
         if not isinstance(entry, Provided):

@@ -6,7 +6,6 @@ import msgspec
 from fastapi import Query
 
 from contracts import governance, keys
-from contracts.archives import Archive, archives
 from contracts.consortium import (
     Host,
     departments_in_force,
@@ -81,7 +80,6 @@ def consortium(service: ServiceDep, _: Reader) -> models.Consortium:
             target_voters=[each.hex() for each in target],
             settings={name: setting(view, name) for name in settings_under(setting(view, "rules"))},
             next_rules=_next_rules(view),
-            archives=[_archive_view(each) for each in archives(view)],
             issuers=[models.IssuerJson(**issuer_values(each)) for each in issuers(view)],
         )
 
@@ -236,16 +234,6 @@ def _next_rules(view: StateView) -> models.NextRulesView | None:
         return None
     earliest_ms = decided.decided_ms + setting(view, "rules-notice-ms")
     return models.NextRulesView(number=decided.number, earliest_ms=earliest_ms)
-
-
-def _archive_view(value: Archive) -> models.ArchiveView:
-    return models.ArchiveView(
-        after_ms=value.after_ms,
-        until_ms=value.until_ms,
-        holders=list(value.holders),
-        signed=list(value.having),
-        digest=_hex(value.digest),
-    )
 
 
 def proposal_view(

@@ -4,7 +4,6 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, Field
 
-from contracts.archives import HOLDERS_MAX
 from contracts.issuers import PORTALS_MAX
 from ledger.genesis import GENESIS_FILE_BYTES_MAX
 from node.http.models import Hex32, Hex64, Model, Name, Reason
@@ -115,17 +114,6 @@ class RaiseRulesJson(Model):
     calls_off: bool = False
 
 
-class ArchiveItemsJson(Model):
-    """Archiving of old items. until_ms: items of earlier blocks leave the nodes' stores.
-
-    holders: at least three departments that keep them, and answer from them.
-    """
-
-    action: Literal["archive-items"]
-    until_ms: int = Field(ge=0, lt=2**63)
-    holders: list[Name] = Field(max_length=HOLDERS_MAX)
-
-
 class PortalJson(Model):
     """A department's portal. client_id: its name at the issuer."""
 
@@ -182,7 +170,6 @@ ActionWanted = Annotated[
     | ChangeSettingJson
     | AdoptDocumentJson
     | RaiseRulesJson
-    | ArchiveItemsJson
     | NameIssuerJson
     | EndIssuerJson,
     Field(discriminator="action"),
@@ -314,26 +301,11 @@ class NextRulesView(BaseModel):
     earliest_ms: int
 
 
-class ArchiveView(BaseModel):
-    """An archive of the items of all blocks from after_ms to until_ms.
-
-    holders: departments that ballots named. signed: those that have it. digest: of its index; null
-    until three have signed the same, from when on each node removes these items from its store.
-    """
-
-    after_ms: int
-    until_ms: int
-    holders: list[str]
-    signed: list[str]
-    digest: Hex32 | None
-
-
 class Consortium(BaseModel):
     """The members and settings of the consortium. The setting `rules` is the number in force.
 
     voters, incoming: the sets in force; the second is empty unless a change is joint.
-    target_voters: the set that was decided. archives: the newest first. issuers: as proposals name
-    them.
+    target_voters: the set that was decided. issuers: as proposals name them.
     """
 
     ledger_id: Hex32
@@ -345,5 +317,4 @@ class Consortium(BaseModel):
     target_voters: list[Hex32]
     settings: dict[str, int]
     next_rules: NextRulesView | None
-    archives: list[ArchiveView]
     issuers: list[IssuerJson]

@@ -453,11 +453,7 @@ class AskedPage(BaseModel):
 
 
 class RecordView(BaseModel):
-    """A record on the ledger. raw: its bytes in base64, as `POST /v1/records` takes them.
-
-    held_by: if its items have left this node's store, the departments whose nodes still answer with
-    them.
-    """
+    """A record on the ledger. raw: its bytes in base64, as `POST /v1/records` takes them."""
 
     record_id: Hex32
     leaf_index: int
@@ -471,7 +467,6 @@ class RecordView(BaseModel):
     body: Any
     attached: dict[str, Any] | None
     raw: str | None = None
-    held_by: tuple[str, ...] = ()
 
 
 class InclusionView(BaseModel):

@@ -79,7 +79,7 @@ class OfficeView(BaseModel):
 
 
 class ReceiptView(BaseModel):
-    """A receipt. exchange_id: null if its items are archived elsewhere."""
+    """A receipt. exchange_id: null if the item is not a valid receipt."""
 
     record_id: str
     exchange_id: str | None

@@ -4,7 +4,6 @@ from typing import Annotated
 
 from fastapi import Path, Query, Request, Response
 
-from contracts.archives import holders_of
 from ledger import store_keys
 from ledger.blocks import block_hash, parse_any_leaf, parse_block_header
 from ledger.codec import encode
@@ -88,13 +87,7 @@ def show_record(service: ServiceDep, _: Reader, record_id: RecordPath) -> Record
             raise Problem("not-found", f"there is no record {record_id}")
         leaf = read_leaf(store.get, place.leaf_index)
         attached = store.get(store_keys.attached_key(place.leaf_index))
-        shown = record_view(leaf, **place._asdict(), raw=encode((leaf, attached)))
-        if shown.attached is not None and attached is None:
-            header = find_header(store.get, place.height)
-            assert header is not None, "the record is in this block"
-            time_ms = parse_block_header(read_leaf(store.get, header)).time_ms
-            shown.held_by = holders_of(view, time_ms)
-    return shown
+        return record_view(leaf, **place._asdict(), raw=encode((leaf, attached)))
 
 
 @router.get("/blocks/{height}", dependencies=[Consistent])

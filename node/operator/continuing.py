@@ -375,7 +375,6 @@ class _Copy:
             entry_hash=header.entry_hash,
             entry=Entry(header.time_ms, step_between(chain.tip.voters, header.voters), ()),
             candidates=records,
-            items_may_be_missing=True,
         )
         if made.block.header_bytes != data:
             raise _broken(f"block {header.height} does not follow from those before it")

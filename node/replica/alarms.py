@@ -76,17 +76,6 @@ ALARMS: dict[str, Explanation] = {
         "fields. The node goes on, and looks again from time to time.",
         "Correct what the alarm names, then `systemctl reload`.",
     ),
-    "archive-unfit": Explanation(
-        "This department holds old items for all, and the node cannot write or read them. The node "
-        "goes on, and tries again.",
-        "Do what the alarm says.",
-    ),
-    "items-not-shown": Explanation(
-        "Departments that signed that they hold old items do not show them, and fewer than three "
-        "others do. This node keeps its own copy, and asks again.",
-        "Ask these departments to look at `node.archives`. Or let ballots name other "
-        "holders: `concordat consortium propose archive-items`.",
-    ),
     "uses-left-out": Explanation(
         "This node has counted another department's index of uses again, with another result. The "
         "ledger shows both.",

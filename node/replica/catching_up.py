@@ -17,7 +17,6 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from contracts.consortium import setting
 from contracts.machine import Candidate
 from ledger import store_keys
 from ledger.blocks import BlockHeader, VoterSets, block_hash, parse_block_header
@@ -46,7 +45,7 @@ from ledger.tree import (
 from ledger.types import Height, LeafIndex, NodeId, TreeSize
 from node.replica.chain import Chain, Reached
 from node.replica.messages import BlocksWanted, CertifiedBlocks, ServedBlock
-from node.replica.ports import Clock, SignatureChecker, StoreReader
+from node.replica.ports import SignatureChecker, StoreReader
 
 # This node serves certified blocks to peers that are behind the Raft log: the snapshots of Raft §7.
 #
@@ -262,7 +261,6 @@ class CatchingUp:
         "_chain",
         "_check",
         "_checked",
-        "_clock",
         "_end",
         "_leaderless_ticks",
         "_ledger_id",
@@ -281,11 +279,9 @@ class CatchingUp:
         node_id: NodeId,
         chain: Chain,
         check: SignatureChecker,
-        clock: Clock,
     ) -> None:
         self._ledger_id = ledger_id
         self._check = check
-        self._clock = clock
         self._checked = b""
         self._node_id = node_id
         self._chain = chain
@@ -411,8 +407,7 @@ class CatchingUp:
                 self._ledger_id, start, message, lying_voters=self._chain.lying_voters
             )
             self._check_signatures(certificate)
-            kept_ms = setting(self._chain.view, "items-kept-min-ms")
-            _check_presence(proved, kept_from_ms=self._clock.now_ms() - kept_ms)
+            _check_presence(proved)
         except (Malformed, ProofMismatch, CertificateRefused) as error:
             self.unusable = str(error) if message.blocks else ""
             return self._contradicted(start, message) or ()
@@ -532,17 +527,13 @@ def _next(
     return header, candidates, _End(header.height, block_hash(block.header), tree, header.voters)
 
 
-def _check_presence(blocks: Sequence[ProvedBlock], *, kept_from_ms: int) -> None:
+def _check_presence(blocks: Sequence[ProvedBlock]) -> None:
     """Check that proved blocks have their attachments. The tree proves the leaves alone.
 
-    kept_from_ms: items of earlier blocks may be missing, because they may be archived.
     Raises Malformed if one is missing. `CatchingUp.accepts` finds those that differ.
     """
     for block in blocks:
         for candidate in block.candidates:
             assert candidate.record is not None, "it is proved"
-            announced = candidate.record.header.attached
-            if announced is None or candidate.record.attached is not None:
-                continue
-            if announced.form != "items" or block.header.time_ms >= kept_from_ms:
+            if candidate.record.header.attached is not None and candidate.record.attached is None:
                 raise Malformed("attachment", "it is missing")

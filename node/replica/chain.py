@@ -601,11 +601,9 @@ class Chain:
         entry_hash: bytes,
         entry: Entry,
         candidates: Sequence[Candidate],
-        items_may_be_missing: bool = False,
     ) -> Appended:
         """Execute the entry after the tip. Its block, leaves and state go to the buffer.
 
-        items_may_be_missing: True for a block that is proved, whose items may be archived.
         Raises RulesUnknown, and changes nothing, if the block needs later rules.
         """
         before = self.tip
@@ -619,7 +617,6 @@ class Chain:
             view=self.view,
             state_tree=self._state_tree,
             nonce_used=self.nonce_used,
-            attachments_may_be_missing=items_may_be_missing,
             decoded=self._decoded,
             rules_known=self._rules_known,
         )

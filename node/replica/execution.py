@@ -358,7 +358,6 @@ def execute_proved(chain: Chain, block: ProvedBlock, candidates: Sequence[Candid
         entry_hash=header.entry_hash,
         entry=Entry(header.time_ms, step_between(chain.tip.voters, header.voters), block.records),
         candidates=candidates,
-        items_may_be_missing=True,
     )
     if appended.block.header_bytes != block.header_bytes:
         raise LedgerDiverged(f"block {header.height} executes to another one here")

@@ -100,9 +100,7 @@ class History:
         self._older = _Older(buffer)
         self._chain = Chain(genesis, self._older, nonces=nonces, late_max=late_max)
         self._older.size = self._chain.tip.tree_size
-        self._catching_up = CatchingUp(
-            genesis.ledger_id, node_id, self._chain, outside.check, outside.clock
-        )
+        self._catching_up = CatchingUp(genesis.ledger_id, node_id, self._chain, outside.check)
 
     @property
     def missing(self) -> int:

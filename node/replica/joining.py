@@ -33,7 +33,6 @@ from consensus.ready import Unwritten
 from contracts.consortium import SETTINGS, genesis_voters
 from contracts.machine import Tip, parse_tip, tip_after
 from ledger import store_keys
-from ledger.archives import first_leaf_since
 from ledger.blocks import (
     BLOCK_HEADER_BYTES_MAX,
     BlockHeader,
@@ -63,7 +62,7 @@ from ledger.state_tree import (
     parse_page,
     path_of,
 )
-from ledger.store_keys import after, find_header, place_of, read_leaf, read_number
+from ledger.store_keys import Get, after, find_header, place_of, read_leaf, read_number
 from ledger.tree import (
     EMPTY_LIST,
     TILE_ROOTS_MAX,
@@ -241,7 +240,7 @@ class StateSource:
         """
         tip, get = self.tip, self._reader.get
         before = find_header(get, tip.height - 1)
-        recent = first_leaf_since(get, tip.height, max(0, tip.time_ms - REPLAYED_MS))
+        recent = _first_leaf_since(get, tip.height, max(0, tip.time_ms - REPLAYED_MS))
         return max(0, min(before or 0, recent - 1, tip.tree_size - tip.tree_size % TILE_WIDTH))
 
 
@@ -570,6 +569,25 @@ def _covered(
 
 # A store without a finished state: everything in it that follows from blocks goes before a new try.
 
+
+def _first_leaf_since(get: Get, height: int, time_ms: int) -> LeafIndex:
+    """Return the first leaf of the first block whose time is at least `time_ms`.
+
+    If all blocks up to `height` are older, return the index of the next leaf to be appended.
+    """
+
+    def header_index(block: int) -> LeafIndex:
+        index = find_header(get, block)
+        assert index is not None, "the ledger holds every block up to its last"
+        return index
+
+    def block_time_ms(block: int) -> int:
+        return parse_block_header(read_leaf(get, header_index(block))).time_ms
+
+    older = bisect_left(range(1, height + 1), time_ms, key=block_time_ms)
+    return LeafIndex(header_index(older) + 1 if older else 0)
+
+
 CLEARED_AT_ONCE = 50_000
 """Keys that one call of `clear` removes."""
 
@@ -579,8 +597,6 @@ _OF_BLOCKS = (
     store_keys.TIP_MARK,
     store_keys.VOTERS_MARK,
     store_keys.JOINED_MARK,
-    store_keys.REMOVED_MARK,
-    store_keys.COMPACTED_MARK,
 )
 
 

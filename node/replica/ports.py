@@ -13,8 +13,6 @@ its methods, then takes its effects with `effects()` and carries them out. Nothi
 | `read_barrier(token)`            | a client wants to read what is committed now                |
 | `verified(effect, results)`      | the jobs of a `Verify` effect are done                      |
 | `persisted(number)`              | the batch of a `Persist` effect is durable                  |
-| `archive_is_held(digest)`        | the archive is here, or this node has seen it at its holders|
-| `has_compacted(stop)`            | removed items of earlier leaves have left the store's files |
 | `hold()` … `release()`           | around inputs that came together: they share one turn       |
 
 | effect        | the shell must                                                                |

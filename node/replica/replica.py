@@ -27,7 +27,7 @@ from ledger import store_keys
 from ledger.checkpoints import SIGNED_CHECKPOINT, Certificate, SignedCheckpoint
 from ledger.genesis import GenesisFile
 from ledger.records import Record
-from ledger.types import Height, LeafIndex, NodeId
+from ledger.types import Height, NodeId
 from node.replica import ports
 from node.replica.catching_up import BlockServer, CatchingUp, Contradicted, ProvedBlock
 from node.replica.chain import Chain, NonceFilter, Outgoing, WriteBuffer
@@ -51,7 +51,6 @@ from node.replica.messages import (
     is_known_to,
 )
 from node.replica.ports import BarrierReady
-from node.replica.pruning import Pruning
 from node.replica.raft import KeptEntries, NodeProposals, Proposer, RaftLog
 from node.replica.settings import ReplicaSettings
 from node.replica.standing import Asking, PeerMemory, Standing, at_start, is_harmless, promises
@@ -162,8 +161,7 @@ class Replica:
         self._membership = Membership(node_id, self.chain, self._cosigning)
         self.raft = self._open_raft(random_ticks)
         self._block_server = BlockServer(store, self.chain, self._send)
-        self._catching_up = CatchingUp(self._ledger_id, node_id, self.chain, check, clock)
-        self._pruning = Pruning(self.chain, self._buffer, store)
+        self._catching_up = CatchingUp(self._ledger_id, node_id, self.chain, check)
         self._out = Outgoing(self._cosigning.reached())
         self._intake, self._leading, self._execution = self._parts()
         self._history = self._open_history(genesis)
@@ -246,7 +244,6 @@ class Replica:
         self._catching_up.tick(leaderless=self.raft.leader is None)
         self._memory.tick()
         self.nonces.load()
-        self._pruning.tick(self._cosigning.certified_height)
         self._history.tick()
         self._ticks += 1
         if self._ticks % LEARNERS_SIGN_TICKS == 0 and self._may_sign:
@@ -422,17 +419,6 @@ class Replica:
         """Take no part any more, because the departments continue this ledger in another one."""
         self._end(Standing.CONTINUED, "the departments continue this ledger in another one")
         self._turn()
-
-    def archive_is_held(self, digest: bytes) -> None:
-        """Learn that the archive with this digest is in safe hands, so that its items may leave.
-
-        A holder's node has it itself. Any other has seen it at enough holders.
-        """
-        self._pruning.held.add(digest)
-
-    def has_compacted(self, stop: LeafIndex) -> None:
-        """Learn that the store's files have no removed items of the leaves before `stop`."""
-        self._buffer.put_later(store_keys.COMPACTED_MARK, stop.to_bytes(8, "big"))
 
     def hold(self) -> None:
         """Let the following inputs share one turn, which `release` takes."""

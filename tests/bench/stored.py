@@ -4,7 +4,6 @@ A node makes exchanges as a city does: each receipt and each acknowledgement is 
 of its own. That takes more bytes than exchanges that share records and blocks. The rows are bytes
 for each exchange: keys with their values by kind, then LevelDB's files, and those of a fresh copy.
 The difference is what LevelDB has not removed yet, some ten megabytes on a ledger of any length.
-The last row is what stays once the items are archived (docs/adr/0027).
 
     PYTHONPATH=tests .venv/bin/python -m bench.stored --exchanges 20000
 """
@@ -31,7 +30,6 @@ from contracts.exchanges import (
     Receipts,
 )
 from contracts.grants import GrantApprove
-from ledger import store_keys
 from ledger.attachments import items_root
 from ledger.codec import encode
 
@@ -105,11 +103,8 @@ def files_bytes(folder: Path) -> int:
     return sum(path.stat().st_size for path in folder.iterdir())
 
 
-def copied(folder: Path, copy: Path, *, without: bytes = b"") -> Counter[str]:
-    """Copy a closed store key by key. Returns the bytes of its keys and values by kind.
-
-    without: a kind of key to leave out.
-    """
+def copied(folder: Path, copy: Path) -> Counter[str]:
+    """Copy a closed store key by key. Returns the bytes of its keys and values by kind."""
     options = {"bloom_filter_bits": 10, "compression": leveldb.COMPRESSION}
     counted: Counter[str] = Counter()
     with (
@@ -117,8 +112,6 @@ def copied(folder: Path, copy: Path, *, without: bytes = b"") -> Counter[str]:
         closing(leveldb.DB(str(copy), create_if_missing=True, **options)) as new,
     ):
         for key, value in database.iterator():
-            if key[:1] == without:
-                continue
             counted[KINDS[key[:1]]] += len(key) + len(value)
             new.put(key, value)
     leveldb.DB(str(copy), **options).close()  # which makes the log a table
@@ -136,13 +129,11 @@ def main(exchanges: int) -> None:
             city.exchange()
         city.close()
         left = files_bytes(folder)
-        copy, archived = folder.with_name("copy"), folder.with_name("archived")
+        copy = folder.with_name("copy")
         rows = copied(folder, copy).most_common()
-        copied(folder, archived, without=store_keys.ATTACHED)
         rows += [
             ("files", left),
             ("files of a copy", files_bytes(copy)),
-            ("… without items", files_bytes(archived)),
         ]
     for what, size in rows:
         print(f"{what:20}{size / exchanges:7,.0f}")

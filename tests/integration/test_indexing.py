@@ -21,7 +21,6 @@ from contracts.grants import grant
 from contracts.indexes import IndexState, newest_index
 from contracts.subjects import subject_tag
 from ledger.genesis import Setting
-from ledger.store_keys import ATTACHED
 from node.config import load_config
 from node.exchange import indexing
 from node.exchange.indexing import Indexing
@@ -127,22 +126,6 @@ def test_a_node_that_stops_waits_for_no_index_that_rests(
         publishing = asyncio.create_task(published(pair))
         await begun.wait()
         publishing.cancel()
-
-    run(tmp_path, scene, settings=EVERY_SECOND)
-
-
-@pytest.mark.slow
-def test_a_department_counts_items_that_only_its_archive_has(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
-        await asked(pair, ADA)
-        await published(pair)
-        store = pair.consumer.node.store
-        archived = dict(store.scan(ATTACHED, bytes([ATTACHED[0] + 1])))
-        for key in archived:
-            store._db.delete(key)
-        store.archived = archived.get
-        known = await counted(pair)
-        assert (known.confirmed, known.differing) == (("service-desk",), ())
 
     run(tmp_path, scene, settings=EVERY_SECOND)
 

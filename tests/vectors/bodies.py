@@ -7,7 +7,6 @@ from vectors.plain import Vector, packed
 
 from contracts.acts import NodeAct
 from contracts.adoption import DocumentPublish
-from contracts.archives import ArchiveHold
 from contracts.calendars import Calendar, parse_calendar
 from contracts.catalog import DatasetOffer
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
@@ -27,7 +26,6 @@ from contracts.policies import Citation, GrantForbid, GrantPermit, PolicyPublish
 from contracts.questions import QuestionAnswer, QuestionAsk
 from contracts.subjects import SubjectsKey
 from contracts.vocabularies import Term, Vocabulary, parse_vocabulary
-from ledger.archives import ArchiveIndex, ArchivePart
 from ledger.codec import Decoder, encode
 from ledger.tree import EMPTY_LIST
 
@@ -111,12 +109,6 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
         QuestionAsk("housing", "denials", None, 0, "who asked?"),
     ),
     ("question answer", "Its answer.", QuestionAnswer(_ID, "a new clerk learned the register")),
-    ("archive hold", "A holder's word for an archive.", ArchiveHold(5, _ID)),
-    (
-        "archive index",
-        "An archive of two files.",
-        ArchiveIndex(1, 0, 1_790_000_000_000, (ArchivePart(0, _ID), ArchivePart(900, _OTHER))),
-    ),
     ("subjects key", "The key of a grant's subject tags.", SubjectsKey(_ID, 1, _OTHER)),
     ("subjects index", "An index of uses.", SubjectsIndex(5, _OTHER, 2)),
     (

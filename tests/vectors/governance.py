@@ -14,7 +14,6 @@ from contracts.membership import (
     AdmitDepartment,
     AdmitNode,
     AdoptDocument,
-    ArchiveItems,
     ChangeSetting,
     ChangeVoters,
     EndIssuer,
@@ -54,7 +53,6 @@ PROPOSED: tuple[Action, ...] = (
     ChangeSetting("voters-min", 1),
     RaiseRules(2),
     RaiseRules(2, calls_off=True),
-    ArchiveItems(1_790_000_000_000, ("health", "housing", "transport")),
     NameIssuer(ISSUER),
     EndIssuer(ISSUER.url),
 )

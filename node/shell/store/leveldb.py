@@ -189,13 +189,6 @@ def said(error: Exception) -> str:
     return words.decode("utf-8", "replace") if isinstance(words, bytes) else str(error)
 
 
-Archived = Callable[[bytes], bytes | None]
-
-
-def _nothing(_: bytes) -> None:
-    return None
-
-
 class _Reads:
     """The calls that read LevelDB now, from any thread. `end` follows each `begin`.
 
@@ -230,16 +223,11 @@ class _Reads:
 
 
 class LevelStore:
-    """One node's store. Reads are safe from any thread; writes come one at a time.
-
-    archived(key): returns items that have left the store, if this node holds them, or None. Only
-    snapshots ask it, because that takes milliseconds.
-    """
+    """One node's store. Reads are safe from any thread; writes come one at a time."""
 
     def __init__(self, path: Path) -> None:
         """Open or create the store. Raises StoreInUse, StoreCorrupt or Unavailable."""
         self.path = path
-        self.archived: Archived = _nothing
         self._reads = _Reads()
         self._db = open_database(
             path,
@@ -293,15 +281,11 @@ class LevelStore:
 
         return write
 
-    def compact(self, start: bytes, stop: bytes) -> None:
-        """Let LevelDB drop deleted values with start ≤ key < stop from its files. Blocks."""
-        self._db.compact_range(start=start, stop=stop)
-
     def snapshot(self) -> "Snapshot":
         """Return a snapshot of the store as of now."""
         self._reads.begin()
         try:
-            return Snapshot(self._db.snapshot(), self.archived, self._reads)
+            return Snapshot(self._db.snapshot(), self._reads)
         finally:
             self._reads.end()
 
@@ -320,17 +304,15 @@ class LevelStore:
 class Snapshot:
     """The store's durable content at one moment, without later writes."""
 
-    __slots__ = ("_archived", "_reads", "_snapshot")
+    __slots__ = ("_reads", "_snapshot")
 
-    def __init__(self, snapshot: Any, archived: Archived, reads: _Reads) -> None:
+    def __init__(self, snapshot: Any, reads: _Reads) -> None:
         self._snapshot = snapshot
-        self._archived = archived
         self._reads = reads
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, or None."""
-        value = _get(self._snapshot, key, self._reads)
-        return self._archived(key) if value is None and key[:1] == store_keys.ATTACHED else value
+        return _get(self._snapshot, key, self._reads)
 
     def scan(
         self, start: bytes, stop: bytes, *, reverse: bool = False

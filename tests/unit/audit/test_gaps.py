@@ -1,7 +1,6 @@
 """`audit.gaps`: exactly the exchanges whose halves do not fit are named, whatever does not fit."""
 
 import json
-import shutil
 from collections.abc import Callable, Sequence
 from hashlib import sha256
 from pathlib import Path
@@ -15,7 +14,6 @@ from builders import START_MS, Consortium
 from click.testing import CliRunner, Result
 from recorded import RIGHT, dataset, grant_request
 
-from audit import gaps
 from audit.gaps import GAPS, Reconciliation, reconcile
 from audit.items import Grants
 from audit.reading import read_leaves
@@ -254,7 +252,7 @@ def test_every_code_is_provoked_by_some_test() -> None:
     provoked |= {"voided-and-acknowledged", "void-without-receipt", "wrong-item", "outside-hours"}
     provoked |= {"voided-twice", "key-missing", "key-withheld"}
     provoked |= {"key-without-acknowledgement", "key-without-receipt"}
-    provoked |= {"too-many-subjects", "subjects-unsaid", "items-missing"}
+    provoked |= {"too-many-subjects", "subjects-unsaid"}
     assert set(GAPS) == provoked
 
 
@@ -268,9 +266,7 @@ def test_what_is_not_held_is_counted_and_accuses_nobody() -> None:
     assert (named(found), found.unheld) == ([], 1)
 
 
-def test_items_that_are_missing_without_an_archive_are_a_gap(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_command_rejects_a_ledger_with_missing_items(tmp_path: Path) -> None:
     book = Book()
     place = book.branch.checkpoint.tree_size
     book.provide([1])
@@ -278,10 +274,7 @@ def test_items_that_are_missing_without_an_archive_are_a_gap(
     book.branch.block(time_ms=START_MS + 20 * 365 * 24 * HOUR_MS)
     book.branch.certify(["health"])
     told = command(book, tmp_path)
-    assert told.exit_code == 1 and "\nitems-missing: " in told.output, told.output
-    monkeypatch.setattr(gaps, "held_until", lambda view: START_MS + 365 * 24 * HOUR_MS)
-    shutil.rmtree(tmp_path / "data")
-    assert command(book, tmp_path).exit_code == 0
+    assert told.exit_code == 1 and "an answer would prove nothing" in told.output, told.output
 
 
 def test_an_older_record_that_is_not_held_accuses_nobody_of_a_later_one() -> None:

@@ -15,9 +15,9 @@ from sharing_network import Network, make_network
 from vectors.proof_files import golden_branch, left_out_proof
 
 from audit import tables as making
+from audit.items import blocks
 from audit.proofs.check import check_proof
 from audit.questions import ALWAYS, QUESTIONS, Database, Unanswerable
-from audit.sources.archived import ArchiveFolder, WithArchives
 from audit.sources.directory import DirectorySource
 from audit.tables import SCHEMA, Tables, make_tables
 from audit.verify import Audit
@@ -27,7 +27,6 @@ from contracts.exchanges import Denial, Denials, Line
 from contracts.grants import GrantAmend, GrantApprove, GrantRequest
 from contracts.limits import Limits
 from contracts.registry import CONTRACTS
-from ledger.archives import archive_files, items_between
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.errors import Malformed
@@ -206,27 +205,23 @@ def test_readers_of_a_field_are_those_of_the_version_that_was_in_force() -> None
 
 
 @pytest.fixture(scope="module")
-def archived(tmp_path_factory: pytest.TempPathFactory) -> tuple[World, Path, Path]:
-    """An old ledger with a denial, its store without items, and the archive that has them."""
-    world, folder = make_world(), tmp_path_factory.mktemp("archived")
+def stripped(tmp_path_factory: pytest.TempPathFactory) -> tuple[World, Path]:
+    """A ledger with a denial, and a copy of its store from which all items were removed."""
+    world, folder = make_world(), tmp_path_factory.mktemp("stripped")
     deny(world, 1)
     branch = world.branch
     branch.block(time_ms=branch.replay.tip.time_ms + 367 * DAY_MS)
     branch.certify(branch.consortium.departments)
-    size = LeafIndex(branch.replay.tip.tree_size)
-    items = list(items_between(branch.get, branch.scan, LeafIndex(0), size))
-    archive = folder / "archive"
-    archive.mkdir()
-    for name, data in archive_files(0, branch.replay.tip.time_ms, items):
-        (archive / name).write_bytes(data)
     left = branch.copy()
-    for each in items:
-        del left.values[attached_key(LeafIndex(each.leaf_index))]
-    return world, write_store(left, folder / "data"), archive
+    for _, records in blocks(branch):
+        for index, record in records:
+            if record.header.attached is not None and record.header.attached.form == "items":
+                del left.values[attached_key(LeafIndex(index))]
+    return world, write_store(left, folder / "data")
 
 
-def test_no_answer_without_items_is_called_complete(archived: tuple[World, Path, Path]) -> None:
-    world, data, archive = archived
+def test_no_answer_without_items_is_called_complete(stripped: tuple[World, Path]) -> None:
+    world, data = stripped
     genesis = data.parent / "genesis.json"
     genesis.write_bytes(world.branch.genesis.to_json())
     of = [str(data), "--genesis", str(genesis)]
@@ -235,7 +230,6 @@ def test_no_answer_without_items_is_called_complete(archived: tuple[World, Path,
     for words, count, unheld in (
         (exchanges, 0, 3),
         (["sql", "FROM receipts", *of], 0, 3),
-        ([*exchanges, "--archive", str(archive)], 10, 0),
     ):
         done = CliRunner().invoke(main, ["audit", *words, "--as", "json"])
         assert done.exit_code == 0, done.output
@@ -244,18 +238,18 @@ def test_no_answer_without_items_is_called_complete(archived: tuple[World, Path,
         assert (lacks in answer["complete"]) == (unheld > 0)
     proved = ["audit", "ask", "refused", *of, "--proof", str(data.parent / "proof")]
     refused = CliRunner().invoke(main, proved)
-    assert refused.exit_code == 1 and "the answer is not complete" in refused.output
+    assert refused.exit_code == 1 and "an answer would prove nothing" in refused.output
     assert not (data.parent / "proof").exists()
 
 
 def test_a_verification_counts_the_attachments_that_are_missing(
-    archived: tuple[World, Path, Path],
+    stripped: tuple[World, Path],
 ) -> None:
-    world, data, archive = archived
-    for archives, said in (([], "2 attachments, 3 missing"), ([ArchiveFolder(archive)], "5 att")):
-        with DirectorySource(data) as source:
-            report = Audit(world.branch.genesis, WithArchives(source, archives)).run()
-        assert report.holds and said in str(report.steps["leaves"])
+    world, data = stripped
+    with DirectorySource(data) as source:
+        report = Audit(world.branch.genesis, source).run()
+    assert [finding.code for finding in report.findings] == ["key-missing"]
+    assert "2 attachments, 3 missing" in str(report.steps["leaves"])
 
 
 def deny(world: World, number: int) -> None:

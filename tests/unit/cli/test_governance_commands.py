@@ -39,7 +39,6 @@ CONSORTIUM = {
     "target_voters": [HEALTH],
     "settings": {"lying-voters": 0},
     "next_rules": None,
-    "archives": [],
 }
 SHOWN = {
     "proposal_id": PROPOSAL,
@@ -141,10 +140,6 @@ COMMANDS: dict[str, tuple[tuple[str, ...], dict[str, Any]]] = {
         {"kind": "calendar", "publisher": "health", "document": "d" * 64},
     ),
     "change-setting": (("voters-min", "1"), {"name": "voters-min", "value": 1}),
-    "archive-items": (
-        ("1970-01-02", "--holder", "housing", "--holder", "health"),
-        {"until_ms": 86_400_000, "holders": ["health", "housing"]},
-    ),
     "end-issuer": (("https://id.example",), {"url": "https://id.example"}),
 }
 
@@ -258,12 +253,6 @@ def test_the_status_shows_members_voters_and_proposals(node: Node) -> None:
     assert "2 are decided and come in a moment" in called(node, "status")
     node.answers["/v1/consortium"] = CONSORTIUM | {"incoming": [HEALTH, FISHERIES]}
     assert "changing to 2: both have to agree" in called(node, "status")
-    archive = {"until_ms": 0, "signed": ["health", "housing", "transport"], "digest": "f" * 64}
-    waits = {"until_ms": 86_400_000, "signed": [], "digest": None}
-    node.answers["/v1/consortium"] = CONSORTIUM | {"archives": [waits, archive]}
-    shown = called(node, "status")
-    assert "before 1970-01-01 00:00:00 UTC: held by health, housing, transport" in shown
-    assert "before 1970-01-02 00:00:00 UTC: still at every node; signed so far by nobody" in shown
     both = json.loads(called(node, "status", "--json"))
     assert [entry["proposal_id"] for entry in both["proposals"]] == [PROPOSAL, OTHER]
 

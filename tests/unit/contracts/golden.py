@@ -27,13 +27,12 @@ from harness import (
 )
 
 from contracts.acts import NodeAct
-from contracts.archives import ArchiveHold
 from contracts.catalog import DatasetWithdraw
 from contracts.consortium import NodeSupports
 from contracts.grants import GrantApprove, GrantDefer
 from contracts.indexes import SubjectsIndex, SubjectsRecount
 from contracts.keys import NodeMove
-from contracts.membership import ArchiveItems, RaiseRules, SuspendDepartment
+from contracts.membership import RaiseRules, SuspendDepartment
 from contracts.policies import PolicyWithdraw
 from contracts.questions import QuestionAnswer
 
@@ -88,10 +87,6 @@ def golden_ledger(stage: Council | None = None) -> Council:
 
 def _change_the_council(stage: Council) -> None:
     """A newcomer votes in place of STRANGER's node, and PROVIDER rotates its key."""
-    until_ms = stage.time_ms - 366 * DAY_MS
-    stage.decide_to(ArchiveItems(until_ms, (PROVIDER, CONSUMER, STRANGER)))
-    for name in (CONSUMER, PROVIDER, STRANGER):
-        stage.accept(stage.sign(name, "archive.hold", ArchiveHold(until_ms, bytes(32))))
     learner = stage.admit()
     stage.change_voters((learner,), (stage.node_of(STRANGER),))
     stage.step()

@@ -13,7 +13,6 @@ from council import NEWCOMER, Council
 from harness import CONSUMER, PROVIDER, STRANGER, Sent, token, wanted
 from refused_by_machine import CASES, refused
 
-from contracts.archives import ArchiveHold
 from contracts.consortium import DEPARTMENT_KEYS_MAX, DEPARTMENT_NODES_MAX, node
 from contracts.governance import OPEN_PROPOSALS_MAX
 from contracts.grants import GrantApprove
@@ -21,7 +20,6 @@ from contracts.keys import NodeMove
 from contracts.membership import (
     AdmitDepartment,
     AdmitNode,
-    ArchiveItems,
     ChangeSetting,
     ChangeVoters,
     EndIssuer,
@@ -321,25 +319,6 @@ def more_keys_than_a_department_may_have(council: Council) -> Sent:
     for number in range(1, DEPARTMENT_KEYS_MAX):
         council.accept(council.key_add("health", number))
     return council.key_add("health", DEPARTMENT_KEYS_MAX)
-
-
-# Archives
-
-
-@refused("invalid-archive")
-def an_archive_of_what_genesis_keeps(council: Council) -> Sent:
-    return council.proposal(ArchiveItems(council.time_ms, ("health", "housing", "tourism")))
-
-
-@refused("unknown-archive")
-def a_signature_on_an_archive_that_nobody_decided(council: Council) -> Sent:
-    return council.sign("health", "archive.hold", ArchiveHold(1, token("archive")))
-
-
-@refused("not-a-holder")
-def a_signature_of_a_department_that_ballots_did_not_name(council: Council) -> Sent:
-    council.decide_to(ArchiveItems(1, ("health", "housing", "tourism")))
-    return council.sign("transport", "archive.hold", ArchiveHold(1, token("archive")))
 
 
 # Sign-in issuers

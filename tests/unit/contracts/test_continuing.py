@@ -20,7 +20,7 @@ from ledger.codec import encode
 from ledger.errors import BadSignature, CertificateRefused, LedgerError, Malformed
 from ledger.genesis import LINEAGE_MAX, GenesisFile, Setting, parse_genesis_file
 
-CITY = Consortium(settings=(("items-kept-min-ms", 9), ("lying-voters", 1), ("voters-min", 2)))
+CITY = Consortium(settings=(("lying-voters", 1), ("voters-min", 2)))
 OLD = CITY.genesis_file
 STATE = genesis_state(OLD.genesis)
 END = Checkpoint(OLD.ledger_id, 9, 20, b"r" * 32)
@@ -142,10 +142,9 @@ def test_a_signature_counts_once() -> None:
 
 
 def test_what_genesis_fixed_stays() -> None:
-    kept, lying = continued().genesis.settings
-    assert (kept, lying) == (Setting("items-kept-min-ms", 9), Setting("lying-voters", 1))
+    assert continued().genesis.settings == (Setting("lying-voters", 1),)
     with pytest.raises(Malformed, match="its settings are not those"):
-        carried_state(changed(continued(), settings=(lying,)), STATE)
+        carried_state(changed(continued(), settings=()), STATE)
 
 
 def test_the_certificate_threshold_stays() -> None:

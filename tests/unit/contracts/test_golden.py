@@ -11,10 +11,10 @@ from golden import ends, golden_ledger
 from contracts.registry import CONTRACTS
 from ledger.records import parse_leaf
 
-HEIGHT, TREE_SIZE = 90, 195
-TREE_ROOT = "2674bb43f152e32fa890bf55189940c96b106739e9652f094a12be6b8da163d5"
-STATE_ROOT = "e7673a2db92c542001dcf301a7b11dee7c9bb8099649702b02ed09fbb7d4746a"
-BLOCK_HASH = "ed9039943b78c066768bad79089678fdd3bf0fc048aee1619e440ca724255037"
+HEIGHT, TREE_SIZE = 83, 181
+TREE_ROOT = "22fd09ad6840f960d6b3b52e2992dcff675d513158cf16328fdae594c673b559"
+STATE_ROOT = "0e2d3568a479297d947eb4589b4b2592517367224f01dff1198597185cca6000"
+BLOCK_HASH = "56654728b091803281b1255b59f0bb52bbceb7f894bf78aee61b33c202cef9a8"
 
 
 def test_the_golden_ledger_ends_where_it_always_has() -> None:

@@ -222,7 +222,7 @@ def test_one_department_alone_decides_with_its_proposal() -> None:
 
 
 def test_every_action_has_a_threshold_of_its_own_kind(council: Council) -> None:
-    assert len(ACTIONS) == 15
+    assert len(ACTIONS) == 14
     for rule in ACTIONS.values():
         assert 50 <= setting(council.state, rule.threshold) <= 99
     council.almost(RevokeKey(council.city.record_signer("health").public_key), ballots=2)

@@ -77,10 +77,6 @@ CASES: list[tuple[dict[str, Any], Action]] = [
     ),
     ({"action": "raise-rules", "number": 2, "calls_off": True}, membership.RaiseRules(2, True)),
     (
-        {"action": "archive-items", "until_ms": 5, "holders": ["transport", "health", "housing"]},
-        membership.ArchiveItems(5, ("health", "housing", "transport")),
-    ),
-    (
         {"action": "name-issuer", "issuer": signing.described()},
         membership.NameIssuer(signing.issuer()),
     ),

@@ -246,7 +246,7 @@ def test_a_node_with_a_damaged_ledger_may_be_replaced(folder: Path) -> None:
 def test_the_remedy_for_damage_that_only_a_read_finds_makes_a_new_node(folder: Path) -> None:
     store = LevelStore(folder / "data")
     store.write(Batch(1, {b"a": os.urandom(10_000)}, (), Watermark(1, 0, None, 0)))
-    store.compact(b"", b"\xff")
+    store._db.compact_range()
     store.close()
     [table] = (folder / "data").glob("*.ldb")
     content = bytearray(table.read_bytes())

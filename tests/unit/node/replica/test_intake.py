@@ -10,7 +10,7 @@ from builders import Consortium
 from recorded import Recorder, dataset
 
 from consensus import Role
-from contracts.archives import ArchiveHold
+from contracts.questions import QuestionAnswer
 from ledger.records import assemble_record, parse_record
 from ledger.types import NodeId
 from node.replica import ports
@@ -139,8 +139,8 @@ def test_a_leader_proposes_no_record_with_the_nonce_of_an_expired_one(
     def blocks_for(nonce: bytes) -> int:
         """Give the leader a new record with a nonce. Returns the number of blocks that follow."""
         before, now_ms = chain.tip.height, recorder.clock.time_ms
-        body = ArchiveHold(now_ms, bytes(32))
-        record = city.record("health", "archive.hold", body, created_ms=now_ms, nonce=nonce)
+        body = QuestionAnswer(bytes(32), "no such question")
+        record = city.record("health", "question.answer", body, created_ms=now_ms, nonce=nonce)
         if forwarded:
             recorder.replica._intake.receive(HONEST, [record.to_bytes()])
             recorder.tick()
