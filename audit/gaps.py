@@ -1,4 +1,4 @@
-"""Comparison of both halves of every exchange: receipts, acknowledgements, keys, voids. Pure.
+"""Comparison of both halves of every exchange: receipts, acknowledgements, voids. Pure.
 
 A provider's receipt tells what it sent, a consumer's acknowledgement what it received. Both contain
 the same commitments. So anybody with the ledger's attachments finds every exchange in which they
@@ -6,7 +6,6 @@ differ. Such a difference is a *gap*: a reason to ask both sides, but no proof o
 
     receipt ── acknowledgement      complete
             ── void                 taken back: nothing, or not all of it, was sent
-    sealed receipt ── acknowledgement ── key      complete
             ── neither, in time     open
             ── neither, too late    a gap
 
@@ -24,7 +23,6 @@ from audit.items import ITEM_OF, Grants, ItemPlace, blocks, items_of, lines
 from contracts.exchanges import (
     Acknowledgement,
     Item,
-    Key,
     Line,
     Receipt,
     ReceiptLine,
@@ -62,22 +60,6 @@ GAPS: dict[str, Explanation] = {
     "voided-twice": Explanation(
         "The provider took one exchange back twice.",
         "Ask the provider: the grant's counts of what was taken back are too high.",
-    ),
-    "key-missing": Explanation(
-        "The consumer acknowledged sealed content; no key followed in time.",
-        "Ask the provider: it owes the key or a void.",
-    ),
-    "key-withheld": Explanation(
-        "The consumer acknowledged sealed content; it was voided, without a key.",
-        "Ask the provider why; the void says its reason.",
-    ),
-    "key-without-acknowledgement": Explanation(
-        "A key is on the ledger that no acknowledgement called for.",
-        "Ask both sides; nothing was kept from the consumer.",
-    ),
-    "key-without-receipt": Explanation(
-        "A key is on the ledger for an exchange that has no sealed receipt.",
-        "Ask the provider what it handed a key over for.",
     ),
     "void-without-receipt": Explanation(
         "The provider took back an exchange that it never receipted.", _ASK
@@ -148,7 +130,6 @@ class _Exchange:
 
     receipt: tuple[Receipt, ItemPlace] | None = None
     acknowledgement: tuple[Acknowledgement, ItemPlace] | None = None
-    key: tuple[Key, ItemPlace] | None = None
     void: tuple[Void, ItemPlace] | None = None
 
 
@@ -238,8 +219,6 @@ def _take(
                     gap("acknowledged-twice", item.exchange_id, _also(halves.acknowledgement[1]))
                     continue
                 halves.acknowledgement = (item, place)
-            case Key():
-                halves.key = halves.key or (item, place)
             case Void():
                 found.voids += 1
                 if halves.void is not None:
@@ -301,18 +280,11 @@ def _judge(
             place = halves.acknowledgement[1]
             if place.grant_id not in last_unheld:
                 gap("without-receipt", place, "")
-        if halves.key is not None and halves.key[1].grant_id not in last_unheld:
-            gap("key-without-receipt", halves.key[1], "")
         if halves.void is not None and halves.void[1].grant_id not in last_unheld:
             gap("void-without-receipt", halves.void[1], "")
         return
     receipt, place = halves.receipt
     is_unheld = last_unheld.get(place.grant_id, -1) >= place.height
-    if halves.key is not None:
-        if receipt.key_commitment is None:
-            gap("key-without-receipt", halves.key[1], "its content was not sealed")
-        elif halves.acknowledgement is None and not is_unheld:
-            gap("key-without-acknowledgement", halves.key[1], "")
     if halves.acknowledgement is None:
         if halves.void is not None:
             return
@@ -323,15 +295,7 @@ def _judge(
             gap("unacknowledged", place, f"since {waited_ms // 1000} s")
         return
     said, where = halves.acknowledgement
-    keyless = receipt.key_commitment is not None and halves.key is None and not is_unheld
-    waited_ms = found.time_ms - where.time_ms
-    if keyless and halves.void is not None:
-        gap("key-withheld", where, f"{halves.void[0].reason}")
-    elif keyless and waited_ms <= grace_ms:
-        found.open += 1
-    elif keyless:
-        gap("key-missing", where, f"since {waited_ms // 1000} s")
-    elif halves.void is not None:
+    if halves.void is not None:
         gap("voided-and-acknowledged", where, f"{halves.void[0].delivered_bytes} bytes went out")
     if said.receipt_record != place.record_id:
         gap("other-receipt", where, f"the receipt is in record {place.record_id.hex()}")

@@ -15,7 +15,6 @@ from contracts.exchanges import (
     Acknowledgement,
     Denial,
     Item,
-    Key,
     Line,
     Receipt,
     ReceiptLine,
@@ -35,7 +34,6 @@ from ledger.types import LeafIndex
 ITEM_OF: dict[str, type[Item]] = {
     "exchange.receipts": Receipt,
     "exchange.acknowledgements": Acknowledgement,
-    "exchange.keys": Key,
     "exchange.voids": Void,
     "exchange.denials": Denial,
 }

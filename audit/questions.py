@@ -96,16 +96,12 @@ QUESTIONS: dict[str, Question] = {
         listed=True,
     ),
     "exchanges": Question(
-        "Each exchange under one grant: receipt, acknowledgement, key, void, and how it ended.",
-        """SELECT *, CASE WHEN void_ms IS NOT NULL AND sealed AND key_ms IS NULL
-                              AND acknowledged_ms IS NOT NULL THEN 'voided, key withheld'
-                         WHEN void_ms IS NOT NULL THEN 'voided'
+        "Each exchange under one grant: receipt, acknowledgement, void, and how it ended.",
+        """SELECT *, CASE WHEN void_ms IS NOT NULL THEN 'voided'
                          WHEN acknowledged_ms IS NULL THEN 'not acknowledged'
-                         WHEN sealed AND key_ms IS NULL THEN 'no key'
                          ELSE 'complete' END AS ended
-           FROM (SELECT exchange_id, r.sealed, r.rows, r.size_bytes, r.time_ms AS receipt_ms,
+           FROM (SELECT exchange_id, r.rows, r.size_bytes, r.time_ms AS receipt_ms,
                    min(h.time_ms) FILTER (WHERE half = 'acknowledgement') AS acknowledged_ms,
-                   min(h.time_ms) FILTER (WHERE half = 'key') AS key_ms,
                    min(h.time_ms) FILTER (WHERE half = 'void') AS void_ms,
                    min(h.delivered_bytes) AS delivered_bytes,
                    min(h.code) FILTER (WHERE half = 'void') AS void_reason

@@ -6,9 +6,8 @@ derived. The catalogue does not tell which field comes from which origin, so eac
 Lines are taken in the order of the ledger, so nobody is listed for data that came later.
 
 The result is an upper bound of what went through Concordat. A query may ask for fewer fields than
-were granted. An exchange that was taken back counts, also a sealed one whose key never came. A
-ledger does not show what a department does with data beyond what it declares
-(docs/THREAT_MODEL.md).
+were granted. An exchange that was taken back counts. A ledger does not show what a department does
+with data beyond what it declares (docs/THREAT_MODEL.md).
 """
 
 from collections.abc import Iterator

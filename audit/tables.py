@@ -21,7 +21,6 @@ from contracts.exchanges import (
     Acknowledgement,
     Denial,
     Item,
-    Key,
     Receipt,
     Receipts,
     Void,
@@ -116,10 +115,9 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("rows", _INT, "rows handed over, rounded up"),
         ("size_bytes", _INT, "bytes of content, rounded up"),
         ("subjects", _INT, "how many persons, rounded up"),
-        ("sealed", _BOOL, "whether it went out as ciphertext, its key to follow"),
     ),
     "halves": (
-        ("half", _TEXT, "acknowledgement, key, void or denial"),
+        ("half", _TEXT, "acknowledgement, void or denial"),
         ("exchange_id", _ID, "the exchange"),
         ("grant_id", _ID, "the grant of its line"),
         ("record_id", _ID, "the record that holds it"),
@@ -403,12 +401,9 @@ class TableWriter:
         match item:
             case Receipt():
                 counts = (item.rows, item.size_bytes, item.subjects)
-                sealed = item.key_commitment is not None
-                self._rows["receipts"].append((*place, *counts, sealed))
+                self._rows["receipts"].append((*place, *counts))
             case Acknowledgement():
                 halves.append(("acknowledgement", *place, None, None, 1, None))
-            case Key():
-                halves.append(("key", *place, None, None, 1, None))
             case Void():
                 halves.append(("void", *place, None, item.reason, 1, item.delivered_bytes))
             case Denial():

@@ -20,7 +20,7 @@ every auditor gets the same result.
     calendars     working days
     vocabularies  purposes and legal bases
     adoption      the calendar and the vocabulary in force
-    exchanges     receipts, acknowledgements, keys, denials, voids, and commitments to content
+    exchanges     receipts, acknowledgements, denials, voids, and commitments to content
     registry      the contract for each kind of record
     machine       execution of a whole entry: checks, contracts, the block
     state         keys and values of the state, and the context of one record

@@ -93,7 +93,7 @@ class DatasetOffer(Format, frozen=True):
     repeats. derived_from: grants under which the publisher got the data, and which allow onward
     sharing; sorted, no repeats, never changed. Derived data is shared only while these grants
     stand. carried: `elsewhere` if the publisher delivers the data by an exchange of its own; its
-    receipts then come in bulk, and nodes cannot seal the data; never changed.
+    receipts then come in bulk; never changed.
     """
 
     name: Identifier
@@ -130,15 +130,6 @@ class Dataset(Format, frozen=True):
     status: Literal["offered", "withdrawn"]
     changed_height: Natural
     derivations: Natural
-
-    @property
-    def sealed(self) -> bool:
-        """True if its exchanges have to be sealed.
-
-        That is so if nodes carry the data and it is `sensitive` or `closed`.
-        """
-        secret = self.offer.classification == "sensitive" or self.offer.sharing == "closed"
-        return secret and self.offer.carried == "nodes"
 
     @property
     def needs_tags(self) -> bool:

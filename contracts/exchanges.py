@@ -1,4 +1,4 @@
-"""Exchanges: receipts, acknowledgements, keys, denials and voids, in batches of one record each.
+"""Exchanges: receipts, acknowledgements, denials and voids, in batches of one record each.
 
 The header has one line for each grant: counts and the RFC 6962 root of that grant's items. The
 items are the attachment, grant by grant in the order of the lines. A receipt is checked against its
@@ -34,7 +34,6 @@ from contracts.vocabularies import TermName
 from ledger.attachments import items_root
 from ledger.codec import Decoder, Format, encode
 from ledger.records import Attached
-from ledger.sealing import WRAPPED_BYTES
 from ledger.tree import leaf_hashes, root_of
 from ledger.types import Hash, Identifier, Natural, PublicKey, Signature
 
@@ -65,9 +64,9 @@ class ReceiptLine(Format, frozen=True):
 
     version, purpose, legal_basis: of the grant's version in force, under which each of these
     exchanges was made. count: number of exchanges. rows, size_bytes: of content, as the author
-    states them; nobody adds up the items. items_root: RFC 6962 root over this line's items. sealed:
-    whether their content is sealed, all of it or none. subjects_epoch: of the key of their subject
-    tags (`contracts.subjects`), as the grant has it; 0 if it has none.
+    states them; nobody adds up the items. items_root: RFC 6962 root over this line's items.
+    subjects_epoch: of the key of their subject tags (`contracts.subjects`), as the grant has it; 0
+    if it has none.
     """
 
     grant_id: Hash
@@ -78,12 +77,11 @@ class ReceiptLine(Format, frozen=True):
     rows: Natural
     size_bytes: Natural
     items_root: Hash
-    sealed: bool = False
     subjects_epoch: Natural = 0
 
 
 class Line(Format, frozen=True):
-    """Acknowledgements, keys, voids or denials under one grant.
+    """Acknowledgements, voids or denials under one grant.
 
     count: number of items. items_root: RFC 6962 root over this line's items.
     """
@@ -104,15 +102,6 @@ class Receipts(Format, frozen=True):
 
 class Acknowledgements(Format, frozen=True):
     """Body of `exchange.acknowledgements`. The author is the consumer.
-
-    lines: sorted by grant, each grant once.
-    """
-
-    lines: Annotated[tuple[Line, ...], Meta(min_length=1, max_length=LINES_MAX)]
-
-
-class Keys(Format, frozen=True):
-    """Body of `exchange.keys`: the keys of sealed exchanges. The author is the provider.
 
     lines: sorted by grant, each grant once.
     """
@@ -145,10 +134,8 @@ class Receipt(Format, frozen=True, tag=1):
     rows, size_bytes: rounded up (`contracts.limits`), 0 if not known.
     subjects: persons, rounded up, 0 if not known. subjects_root: of the persons' blinded tags,
     sorted, each once, with as many leaves as `subjects` says; 32 zero bytes if the dataset names no
-    persons. key_commitment: of a sealed exchange, to the content key
-    (`ledger.sealing`); its response is then to the root over the sealed chunks. actor: commitment
-    to the pseudonym of the consumer's official or service that acted; None for exchanges that took
-    place elsewhere.
+    persons. actor: commitment to the pseudonym of the consumer's official or service that acted;
+    None for exchanges that took place elsewhere.
     """
 
     exchange_id: Hash
@@ -159,7 +146,6 @@ class Receipt(Format, frozen=True, tag=1):
     size_bytes: Natural
     subjects: Natural
     subjects_root: Hash
-    key_commitment: Hash | None = None
     actor: Hash | None = None
 
 
@@ -202,19 +188,7 @@ class Denial(Format, frozen=True, tag=4):
     count: Natural
 
 
-class Key(Format, frozen=True, tag=5):
-    """The content key of a sealed exchange.
-
-    receipt_record: id of the record that has the receipt. wrapped: the key, encrypted to the one
-    that its consumer made for this exchange (`ledger.sealing`).
-    """
-
-    exchange_id: Hash
-    receipt_record: Hash
-    wrapped: Annotated[bytes, Meta(min_length=WRAPPED_BYTES, max_length=WRAPPED_BYTES)]
-
-
-Item = Receipt | Acknowledgement | Void | Denial | Key
+Item = Receipt | Acknowledgement | Void | Denial
 
 EXCHANGE_ID = slice(4, 36)
 """The place of the exchange id in the bytes of each item."""
@@ -229,11 +203,10 @@ class ExchangeRequest(Format, frozen=True):
     acts. grant_version: the version in force, as the consumer knows it. purpose: the grant's.
     fields: the fields asked for, at most the granted ones, in the order wanted. query: JSON.
     request_blinding: opens the commitment to fields and query. case: commitment to the case number.
-    created_ms: Unix time; providers take requests of the last minutes only. seal_to: an X25519
-    public key, made for this exchange if the dataset is sealed; else None. repeatable: whether the
-    consumer may send the request again within ten minutes, with another `created_ms`, for the same
-    answer and receipt. sign_in: for the dataset `uses-of-data`, the ID token of the person who asks
-    (`contracts.issuers`); else empty.
+    created_ms: Unix time; providers take requests of the last minutes only. repeatable:
+    whether the consumer may send the request again within ten minutes, with another `created_ms`,
+    for the same answer and receipt. sign_in: for the dataset `uses-of-data`, the ID token of the
+    person who asks (`contracts.issuers`); else empty.
     """
 
     version: Literal[1]
@@ -249,7 +222,6 @@ class ExchangeRequest(Format, frozen=True):
     request_blinding: Hash
     case: Hash
     created_ms: Natural
-    seal_to: Hash | None = None
     repeatable: bool = False
     sign_in: Annotated[str, Meta(max_length=SIGN_IN_MAX)] = ""
 
@@ -372,8 +344,7 @@ def receipts(context: Context, body: Receipts) -> Refusal | None:
         more = Counts(line.count, line.rows, line.size_bytes)
         judged = _judged_here(context.state, known)
         refusal = (
-            _other_sealing(context.state, known, line)
-            or standing(context.state, judged, time_ms=context.time_ms)
+            standing(context.state, judged, time_ms=context.time_ms)
             or _other_right(known, line.version, line.purpose, line.legal_basis)
             or _other_epoch(context.state, known, line)
             or exhausted(judged, more, time_ms=context.time_ms)
@@ -382,8 +353,7 @@ def receipts(context: Context, body: Receipts) -> Refusal | None:
             return refusal
         item = context.record_id + number.to_bytes(2, "big")
         listed = context.state.append_within(receipts_list(line.grant_id), known.receipts, item)
-        sealed = line.count if line.sealed else 0
-        counted = known.counting(more, listed, time_ms=context.time_ms, sealed=sealed)
+        counted = known.counting(more, listed, time_ms=context.time_ms)
         total = counted.total
         if total.rows > TOTAL_MAX or total.size_bytes > TOTAL_MAX:
             return Refusal("invalid-lines", f"rows or bytes beyond {TOTAL_MAX} in all")
@@ -407,22 +377,6 @@ def _judged_here(view: View, value: Grant) -> Grant:
     return msgspec.structs.replace(value, request=msgspec.structs.replace(request, limits=left))
 
 
-def _other_sealing(view: View, value: Grant, line: ReceiptLine) -> Refusal | None:
-    """Explain why a line's content has to be sealed, or must not be.
-
-    Returns None if it is right.
-    """
-    offered = dataset(view, value.request.provider, value.request.dataset)
-    if offered is None:
-        return None
-    where = f"{offered.publisher}/{offered.offer.name}"
-    if offered.sealed and not line.sealed:
-        return Refusal("seal-required", f"{where} is sealed")
-    if line.sealed and offered.offer.carried == "elsewhere":
-        return Refusal("carried-elsewhere", f"{where} is never sealed here")
-    return None
-
-
 def _other_epoch(view: View, value: Grant, line: ReceiptLine) -> Refusal | None:
     """Explain why a line's subject tags are not under the grant's newest key.
 
@@ -437,31 +391,6 @@ def _other_epoch(view: View, value: Grant, line: ReceiptLine) -> Refusal | None:
     if offered is None or not offered.needs_tags:
         return None
     return Refusal("no-subjects-key", f"{offered.publisher}/{offered.offer.name} names persons")
-
-
-def keys(context: Context, body: Keys) -> Refusal | None:
-    """Record the keys of sealed content whose receipts were acknowledged.
-
-    The grant is checked once more, so that content is never opened after a revocation.
-    """
-    refusal = _misfit(context, body.lines)
-    if refusal is not None:
-        return refusal
-    for line in body.lines:
-        known = grant(context.state, line.grant_id)
-        if known is None:
-            return Refusal("unknown-grant", line.grant_id.hex())
-        if known.request.provider != context.department:
-            return Refusal("not-the-provider", f"{known.request.provider} provides this data")
-        refusal = standing(context.state, known, time_ms=context.time_ms)
-        if refusal is not None:
-            return refusal
-        opened = known.opened + line.count
-        if opened > min(known.sealed, known.acknowledged):
-            said = f"{known.sealed} sealed, {known.acknowledged} acknowledged"
-            return Refusal("not-acknowledged", f"{opened} keys, {said}")
-        put_grant(context, msgspec.structs.replace(known, opened=opened))
-    return None
 
 
 def acknowledgements(context: Context, body: Acknowledgements) -> Refusal | None:

@@ -247,7 +247,6 @@ class Grant(Format, frozen=True):
     window: number of the newest window of the rate, counted since 1970. in_window: exchanges in
     that window. acknowledged: exchanges that the consumer acknowledged. voided: exchanges whose
     data was not sent, as the provider states. denied: requests that were refused under the grant.
-    sealed: exchanges whose content was sealed. opened: how many of their keys were handed over.
     acts: head of the list `list/acts/` grant id, whose items are the ids of the records that
     changed the grant. receipts: head of the list `list/receipts/` grant id, whose items are record
     id (32 bytes) ‖ number of the line in the record's body (2 bytes). wanted: the request as its
@@ -276,8 +275,6 @@ class Grant(Format, frozen=True):
     acknowledged: Natural = 0
     voided: Natural = 0
     denied: Natural = 0
-    sealed: Natural = 0
-    opened: Natural = 0
     acts: ListHead = EMPTY_LIST
     receipts: ListHead = EMPTY_LIST
     wanted: GrantRequest | None = None
@@ -336,12 +333,10 @@ class Grant(Format, frozen=True):
             self.total.size_bytes - self.before.size_bytes,
         )
 
-    def counting(
-        self, more: Counts, receipts: ListHead, *, time_ms: int, sealed: int = 0
-    ) -> "Grant":
+    def counting(self, more: Counts, receipts: ListHead, *, time_ms: int) -> "Grant":
         """Return the grant after receipts for `more`.
 
-        receipts: new head of their list. sealed: number of these exchanges whose content is sealed.
+        receipts: new head of their list.
         """
         rate = self.request.limits.rate
         window = 0 if rate is None else time_ms // rate.window_ms
@@ -351,7 +346,6 @@ class Grant(Format, frozen=True):
             total=self.total.plus(more),
             window=window,
             in_window=0 if rate is None else in_window + more.exchanges,
-            sealed=self.sealed + sealed,
             receipts=receipts,
         )
 

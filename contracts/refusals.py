@@ -378,18 +378,6 @@ REFUSALS: dict[str, Explanation] = {
     "invalid-lines": Explanation(
         "The lines name a grant twice, or do not add up to what is attached.", _RESEND
     ),
-    "seal-required": Explanation(
-        "The dataset is sensitive or closed: its exchanges are sealed.",
-        "Exchange it between nodes, or publish it as carried elsewhere; see `docs/HTTP.md`.",
-    ),
-    "carried-elsewhere": Explanation(
-        "The publisher hands this dataset over by an exchange of its own, not between nodes.",
-        "Ask the publisher for the data there. Its receipts come in bulk and are not sealed.",
-    ),
-    "not-acknowledged": Explanation(
-        "The record hands over more keys than sealed contents were acknowledged.",
-        "Wait for the consumer's acknowledgement to be certified.",
-    ),
     "more-than-received": Explanation(
         "The record acknowledges or voids more than the receipts say.",
         "Compare with the receipts of the grant: GET /v1/grants/{grant_id}/receipts.",
@@ -429,6 +417,10 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "already-counted": Explanation(
         "The department has counted this index of uses.", "Nothing: its first count stands."
+    ),
+    "carried-elsewhere": Explanation(
+        "The publisher hands this dataset over by an exchange of its own, not between nodes.",
+        "Ask the publisher for the data there. Its receipts come in bulk.",
     ),
     "not-granted-field": Explanation(
         "The exchange asks for a field that its grant does not name.",

@@ -14,7 +14,6 @@ package of Concordat, so an auditor can use it alone.
 | signatures on the tree, certificates         | `notes`, `checkpoints`                            |
 | witnesses and transparency-log tools         | `witnesses`, `tlog_proofs`                        |
 | state tree, its proofs and stored pages      | `state_tree`                                      |
-| sealed content                               | `sealing`                                         |
 | evidence against nodes                       | `evidence`                                        |
 | keys of a node's store, and reading from it  | `store_keys`                                      |
 | containers with a limit                      | `bounded`                                         |

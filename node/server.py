@@ -144,7 +144,6 @@ def _exchanges(service: Service) -> dict[str, RpcHandler]:
         for name, serve in (
             ("exchange", provider.serve),
             ("resume", provider.resume),
-            ("key", provider.key),
             (TAG_KEY, provider.tag_keys.serve),
             (OPENED, each.indexing.serve_tags),
             (LISTED, each.indexing.serve_uses),

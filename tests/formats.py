@@ -309,7 +309,6 @@ PARTS: dict[str, Callable[[], str]] = {
     "statements": partial(table_of, "ledger.statements"),
     "commitments": partial(table_of, "contracts.exchanges"),
     "subject tags": partial(table_of, "contracts.subjects"),
-    "sealing": partial(table_of, "ledger.sealing"),
     "store keys": partial(table_of, "ledger.store_keys"),
     "marks": marks,
     "formats of blocks": partial(formats, "ledger.records", "ledger.blocks"),
@@ -338,15 +337,13 @@ PARTS: dict[str, Callable[[], str]] = {
         "contracts.questions:QuestionAsk QuestionAnswer",
         "contracts.subjects:SubjectsKey",
         "contracts.indexes:SubjectsIndex SubjectsRecount",
-        "contracts.exchanges:Receipts ReceiptLine Acknowledgements Keys Voids Denials Line",
+        "contracts.exchanges:Receipts ReceiptLine Acknowledgements Voids Denials Line",
     ),
     "actions": actions,
     "formats of actions": partial(
         formats, "contracts.membership", "contracts.issuers", "ledger.genesis:SignedEnrolment"
     ),
-    "formats of items": partial(
-        formats, "contracts.exchanges:Receipt Acknowledgement Void Denial Key"
-    ),
+    "formats of items": partial(formats, "contracts.exchanges:Receipt Acknowledgement Void Denial"),
     "state keys": partial(table_of, "contracts.state"),
     "formats of the state": partial(
         formats,

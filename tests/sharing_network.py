@@ -108,7 +108,7 @@ class Network:
             items.append(encode(Receipt(number, *[bytes(32)] * 3, 2, 20, 2, bytes(32))))
         right = (version, *RIGHT[1:])
         line = ReceiptLine(
-            self.grants[name], *right, count, 2 * count, 20 * count, items_root(items), False, 1
+            self.grants[name], *right, count, 2 * count, 20 * count, items_root(items), 1
         )
         return self.send(provider, "exchange.receipts", Receipts((line,)), items=tuple(items))
 

@@ -3,7 +3,7 @@
 acts                 requests, decisions and changes: the grant has a list of their ids
 receipts             the grant has a list of them too, and counts their exchanges
 acknowledgements,    have no list, but the grant counts them. Each record counts at least one. So
-voids, keys,         records are complete if they are distinct, in the ledger, by the right author,
+voids,               records are complete if they are distinct, in the ledger, by the right author,
 denials              and add up to the grant's count
 """
 
@@ -17,7 +17,7 @@ from contracts.registry import CONTRACTS
 from ledger.records import Record
 from ledger.tree import rebuilds
 
-_COUNTED = ("acknowledgements", "voids", "keys", "denials")
+_COUNTED = ("acknowledgements", "voids", "denials")
 
 
 def check_timeline(value: Grant, records: Sequence[tuple[int, Record]]) -> None:
@@ -48,7 +48,7 @@ def check_timeline(value: Grant, records: Sequence[tuple[int, Record]]) -> None:
         raise ProofRefused("timeline", "its acts are not the whole list that the state commits to")
     if not rebuilds(value.receipts, receipted):
         raise ProofRefused("timeline", "its receipts are not the whole list of the state")
-    counted = (value.acknowledged, value.voided, value.opened, value.denied)
+    counted = (value.acknowledged, value.voided, value.denied)
     if exchanges != [value.exchanges, value.rows, value.size_bytes] or (
         tuple(totals.values()) != counted
     ):

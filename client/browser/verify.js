@@ -110,12 +110,10 @@ const RECORD = versioned(0, fields(
   "version ledger_id kind department actor key created_ms valid_until_ms nonce body attached",
 ));
 const RECEIPT_LINE = fields(
-  "grant_id version purpose legal_basis count rows size_bytes items_root sealed " +
-    "subjects_epoch",
+  "grant_id version purpose legal_basis count rows size_bytes items_root subjects_epoch",
 );
 const RECEIPT = fields(
-  "tag exchange_id request response case rows size_bytes subjects subjects_root key_commitment " +
-    "actor",
+  "tag exchange_id request response case rows size_bytes subjects subjects_root actor",
 );
 const ACT = fields("height time_ms department actor");
 const COUNTS = fields("exchanges rows size_bytes");
@@ -130,7 +128,7 @@ const REQUEST = fields(
 );
 const GRANT = fields(
   "grant_id consumer request version versions co_approvers status reason requested decided " +
-    "pending emergency total before window in_window acknowledged voided denied sealed opened " +
+    "pending emergency total before window in_window acknowledged voided denied " +
     "acts receipts wanted subjects_epoch deferral also_suspended",
   {
     request: REQUEST, requested: ACT, decided: ACT, total: COUNTS, before: COUNTS,
@@ -390,7 +388,7 @@ export const CHECKS = {
     const line = RECEIPT_LINE(record.body[0][statement.line] ?? []);
     const { item, item_index: index, path } = statement;
     await checkLeaf(item, index, line.count, path, line.items_root);
-    const { tag, key_commitment: _, ...receipt } = RECEIPT(unpack(item));
+    const { tag, ...receipt } = RECEIPT(unpack(item));
     require(tag === 1, "It is no receipt.");
     const { record_id, department: provider } = record;
     return { ...receipt, grant_id: line.grant_id, record_id, provider };

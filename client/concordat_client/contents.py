@@ -1,17 +1,14 @@
 """The check that rows are those that a receipt commits to (docs/FORMATS.md, parts 2 and 11).
 
-The provider sends rows in chunks. The receipt commits to the root over the chunks as they were
-sent, which are ciphertexts in a sealed exchange. The answer has the data that opens the
-commitment.
+The provider sends rows in chunks. The receipt commits to the root over the chunks. The answer
+has the data that opens the commitment.
 """
 
-import hmac
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import msgpack
-from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from concordat_client.errors import ProofRefused
 from concordat_client.hashing import digest, root_of
@@ -53,20 +50,12 @@ class Contents:
         ledger_id = bytes.fromhex(receipt["ledger_id"])
         if self._rows or not self._chunks:
             self._end()
-        sent = self._chunks
         try:
             blinding = bytes.fromhex(self._answer.response_blinding)
-            if receipt["key_commitment"] is not None:
-                names = ledger_id + bytes.fromhex(receipt["exchange_id"])
-                key, commitment = _seal(bytes.fromhex(self._answer.content_key or ""), names)
-                if commitment.hex() != receipt["key_commitment"]:
-                    raise ProofRefused("the content's key is not the one that was committed to")
-                last = len(sent) - 1
-                sent = [_sealed(key, chunk, at, last=at == last) for at, chunk in enumerate(sent)]
         except (TypeError, ValueError):
             raise ProofRefused("the node does not open the receipt") from None
         tag = b"concordat/commitment/v1\x00response\x00"
-        if digest(tag, ledger_id, blinding, root_of(sent)).hex() != receipt["response"]:
+        if digest(tag, ledger_id, blinding, root_of(self._chunks)).hex() != receipt["response"]:
             raise ProofRefused("the rows are not those that the receipt commits to")
 
 
@@ -91,16 +80,3 @@ def check_question(
     is_other = bool(fields) and list(fields or ()) != answer.fields
     if is_other or digest(tag, ledger_id, blinding, content).hex() != receipt["request"]:
         raise ProofRefused("the answer is to another question")
-
-
-def _seal(content_key: bytes, names: bytes) -> tuple[bytes, bytes]:
-    """Derive the key of an exchange's chunks, and the commitment to it."""
-    extracted = hmac.digest(b"concordat/sealed/v1\x00" + names, content_key, "sha256")
-    key, commitment = (
-        hmac.digest(extracted, purpose, "sha256") for purpose in (b"key\x01", b"commitment\x01")
-    )
-    return key, commitment
-
-
-def _sealed(key: bytes, chunk: bytes, number: int, *, last: bool) -> bytes:
-    return ChaCha20Poly1305(key).encrypt(number.to_bytes(11, "big") + bytes([last]), chunk, None)

@@ -140,11 +140,9 @@ EXCHANGE_BODIES = {
         rows=natural,
         size_bytes=natural,
         items_root=HASH,
-        sealed=flag,
         subjects_epoch=natural,
     ),
     "exchange.acknowledgements": _LINES,
-    "exchange.keys": _LINES,
     "exchange.denials": _LINES,
     "exchange.voids": _LINES,
 }
@@ -158,7 +156,6 @@ RECEIPT = fields(
     size_bytes=natural,
     subjects=natural,
     subjects_root=HASH,
-    key_commitment=maybe(HASH),
     actor=maybe(HASH),
 )
 
@@ -208,8 +205,6 @@ GRANT = fields(
     acknowledged=natural,
     voided=natural,
     denied=natural,
-    sealed=natural,
-    opened=natural,
     acts=HEAD,
     receipts=HEAD,
     wanted=maybe(REQUEST),

@@ -13,7 +13,7 @@ class Answer:
     """Data from an exchange, and the place of its receipt.
 
     rows: the first page. next: start of the next page, None at the end. next_offset: start of the
-    query's next window, which is an exchange of its own. response_blinding, content_key: open the
+    query's next window, which is an exchange of its own. response_blinding: opens the
     receipt's commitment to the rows. request_blinding: opens its commitment to the question.
     receipt: the receipt's content, which this client has checked on the ledger; None without a
     genesis file.
@@ -29,7 +29,6 @@ class Answer:
     next_offset: int | None = None
     response_blinding: str = ""
     request_blinding: str = ""
-    content_key: str | None = None
     receipt: dict[str, Any] | None = field(default=None, compare=False)
 
     def __iter__(self) -> Iterator[dict[str, Value]]:

@@ -92,8 +92,7 @@ def exchange_lines(record: dict[str, Any]) -> list[dict[str, Any]]:
 def receipt_facts(record: dict[str, Any], line: dict[str, Any], item: bytes) -> dict[str, Any]:
     """Return a receipt's content. record, line: its place. Raises ProofRefused."""
     receipt = unpack(item, formats.RECEIPT, most=4096)
-    places = {"tag", "key_commitment"}
-    return {name: value for name, value in receipt.items() if name not in places} | {
+    return {name: value for name, value in receipt.items() if name != "tag"} | {
         "grant_id": line["grant_id"],
         "record_id": record["record_id"],
         "provider": record["department"],
@@ -322,7 +321,7 @@ def _timeline(block: _Block, statement: Any) -> Any:
     if any(one["leaf_index"] >= other["leaf_index"] for one, other in pairwise(records)):
         raise ProofRefused("its records do not stand in the order of the ledger")
     acts, receipts = [], []
-    counted = {"acknowledgements": 0, "voids": 0, "keys": 0, "denials": 0}
+    counted = {"acknowledgements": 0, "voids": 0, "denials": 0}
     for record in records:
         area, _, what = record["kind"].partition(".")
         if area != "exchange":
@@ -340,7 +339,7 @@ def _timeline(block: _Block, statement: Any) -> Any:
     _check_receipts(grant, receipts)
     if list_head(acts) != grant["acts"]:
         raise ProofRefused("it does not hold all that was done about the grant")
-    names = ("acknowledged", "voided", "opened", "denied")
+    names = ("acknowledged", "voided", "denied")
     if list(counted.values()) != [grant[name] for name in names]:
         raise ProofRefused("its records do not add up to what the grant counts")
     return _grant_facts(grant) | {"records": [_record_facts(each) for each in records]}

@@ -100,7 +100,6 @@ def find_receipt(
                 if root_of(own) != line["items_root"]:
                     raise ProofRefused("the receipts are not those that the provider signed")
                 size, index, hashes = path
-                key = unpack(item, formats.RECEIPT)["key_commitment"]
-                more = {"key_commitment": key, "ledger_id": record["ledger_id"]}
+                more = {"ledger_id": record["ledger_id"]}
                 return (size, root_by_path(leaf, index, size, hashes)), readable(facts | more)
     raise ProofRefused(f"exchange {exchange_id.hex()} has no receipt in its record")

@@ -84,7 +84,6 @@ KINDS = {
     "emergency.start": N_("an emergency"),
     "exchange.acknowledgements": N_("that data came"),
     "exchange.denials": N_("that it refused questions"),
-    "exchange.keys": N_("keys for sealed data"),
     "exchange.receipts": N_("receipts for answers"),
     "exchange.voids": N_("that receipts do not count"),
     "grant.accept": N_("that it examines a request for data"),

@@ -592,9 +592,7 @@ def _amounts(entry: StreamEntry) -> tuple[int, int]:
 
 def _line(known: Grant, root: bytes, count: int, rows: int, size_bytes: int) -> ReceiptLine:
     terms = (known.version, known.request.purpose, known.request.legal_basis)
-    return ReceiptLine(
-        known.grant_id, *terms, count, rows, size_bytes, root, False, known.subjects_epoch
-    )
+    return ReceiptLine(known.grant_id, *terms, count, rows, size_bytes, root, known.subjects_epoch)
 
 
 def _by_grant(entries: Sequence[StreamEntry]) -> dict[bytes, list[StreamEntry]]:

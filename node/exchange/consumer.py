@@ -7,12 +7,10 @@ import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 import msgspec
 import structlog
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from contracts.catalog import QueryRefused, dataset, named_subjects
 from contracts.consortium import member, serving, setting, speaks_for
@@ -20,7 +18,6 @@ from contracts.exchanges import (
     QUERY_BYTES_MAX,
     Acknowledgement,
     ExchangeRequest,
-    Key,
     Receipt,
     ReceiptLine,
     SignedRequest,
@@ -36,7 +33,6 @@ from contracts.refusals import Refusal
 from ledger.bounded import Recent, Shares, first_to_go
 from ledger.codec import encode
 from ledger.errors import Malformed
-from ledger.sealing import SealBroken, unwrap
 from ledger.statements import exchange_request_statement
 from ledger.tree import root_of
 from node.errors import Unavailable
@@ -45,7 +41,6 @@ from node.exchange.items import (
     Batcher,
     Lines,
     Outcome,
-    Placed,
     certified_place,
     items_at,
     record_of,
@@ -55,7 +50,6 @@ from node.exchange.spool import (
     ANSWER,
     RELEASE_HEAD,
     Answer,
-    KeyWanted,
     ReleaseHead,
     Result,
     Resume,
@@ -66,17 +60,9 @@ from node.exchange.spool import (
 )
 from node.exchange.tagging import CheckedTags
 from node.exchange.vault import NoData, Requested, Vault
-from node.peers.rpc import PeerUnavailable, RpcError, first_chunk, method_at
+from node.peers.rpc import PeerUnavailable, RpcError, method_at
 from node.shell.identity import Author
 from node.shell.runtime import Node
-
-# Data from a provider: the chunks of a release, and the key of sealed content.
-
-KEY_TRIES_MAX = 5
-"""Limit of the requests for a key over connections that break."""
-
-KEY_PAUSE_S = 0.2
-
 
 TRACELESS = ("busy", "no-leader", "source-unavailable")
 """Answers of a provider that serves nobody now. It counts them on the ledger, by grant. The
@@ -101,9 +87,8 @@ class Arriving:
     changed chunk ends the exchange at once.
     """
 
-    def __init__(self, result: Result, *, sealed: bool) -> None:
+    def __init__(self, result: Result) -> None:
         self.result = result
-        self._sealed = sealed
         self.head: ReleaseHead | None = None
         self._head_bytes = b""
         self.heard = 0.0
@@ -124,10 +109,7 @@ class Arriving:
                 assert self.head is not None, "the head came first"
                 if not fits(chunk, self.result.count, self.head.hashes):
                     raise ExchangeRefused("receipt-mismatch", "a chunk is not the one announced")
-                if self._sealed:
-                    self.result.add_sealed(chunk)
-                else:
-                    self.result.add(chunk)
+                self.result.add(chunk)
 
     def _begin(self, head: bytes) -> None:
         if self.head is not None:
@@ -146,8 +128,7 @@ class Arriving:
             raise ExchangeRefused("malformed-answer", "the provider sent nothing")
         if self.result.count != len(self.head.hashes):
             raise ExchangeRefused("receipt-mismatch", "the release ended early")
-        if not self._sealed:
-            self.result.finish()
+        self.result.finish()
         return self.head
 
 
@@ -191,15 +172,14 @@ class Wanted:
 class Attempt(msgspec.Struct):
     """A begun exchange, with everything that is needed to request the same one again.
 
-    case_blinding, actor_blinding: open the commitments to the case and to the actor. private: the
-    key that opens a sealed exchange. since_height: the ledger's height at the beginning. node_id:
-    the provider's node that may have the request, None before one was reached.
+    case_blinding, actor_blinding: open the commitments to the case and to the actor. since_height:
+    the ledger's height at the beginning. node_id: the provider's node that may have the request,
+    None before one was reached.
     """
 
     asked: ExchangeRequest
     case_blinding: bytes
     actor_blinding: bytes
-    private: bytes | None
     since_height: int
     node_id: bytes | None = None
 
@@ -213,7 +193,7 @@ class Received:
     """Checked data, and the place of its receipt. next_offset: start of the next window, if any.
     only: the checked rows of a small result with one chunk. grant_id, version: of the grant.
     blinding: opens the receipt's commitment to the content, request_blinding the one to fields and
-    query. content_key: of a sealed exchange.
+    query.
 
     Read it chunk by chunk, then call `close`.
     """
@@ -228,7 +208,6 @@ class Received:
     version: int
     blinding: bytes
     request_blinding: bytes
-    content_key: bytes | None = None
     only: Answer | None = None
 
     @property
@@ -297,7 +276,7 @@ class Consumer:
         if not self._places.take(wanted.actor):
             raise ExchangeRefused("busy", f"{self.in_flight} exchanges are under way")
         asked = attempt.asked
-        result = self._result(asked.exchange_id, wanted.actor, known)
+        result = self._result(wanted.actor, known)
         received = None
         entry = _entry_of(attempt, wanted)
         try:
@@ -356,7 +335,7 @@ class Consumer:
         """
         asked = attempt.asked
         await self._vault.ready()
-        node_id, head = await self._fetch(attempt, known, result, timeout_s, remember)
+        head = await self._fetch(attempt, known, result, timeout_s, remember)
         entry.receipt_record, entry.response_blinding = head.receipt_record, head.response_blinding
         if head.subjects is not None:
             entry.subjects_blinding = head.subjects.blinding
@@ -365,28 +344,15 @@ class Consumer:
         await asyncio.sleep(0)  # the write begins, so the disk works during the check
         receipt, height, leaf_index = await self._check(asked, known, head, timeout_s)
         await kept
-        acknowledge = partial(self._acknowledge, attempt, head.receipt_record, receipt, again=again)
-        if attempt.private is not None:
-            acknowledged = None
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    acknowledged = await acknowledge()
-            key_record = await self._key_record(
-                node_id, known.request.provider, asked, acknowledged, timeout_s
-            )
-            place = await certified_place(self._node, key_record, timeout_s=timeout_s)
-            wrapped = place and self._wrapped(asked, known, head, place.leaf_index)
-            entry.content_key = _unsealed(attempt, receipt, wrapped, result)
-            await self._keep(asked, entry)
         if result.is_small:
             only = _checked_content(asked, receipt, result, head.next_offset)
         else:
             only = await asyncio.to_thread(
                 _checked_content, asked, receipt, result, head.next_offset
             )
-        if attempt.private is None and again:
-            self._spawn(acknowledge())
-        elif attempt.private is None:
+        if again:
+            self._spawn(self._acknowledge_once(attempt, head.receipt_record, receipt))
+        else:
             self._acknowledge_soon(attempt, head.receipt_record, receipt)
         return Received(
             asked.exchange_id,
@@ -399,7 +365,6 @@ class Consumer:
             asked.grant_version,
             head.response_blinding,
             asked.request_blinding,
-            None if attempt.private is None else result.content_key,
             only,
         )
 
@@ -435,7 +400,7 @@ class Consumer:
         ExchangeRefused, and the errors of `chunks`."""
         known = grant(self._node.executed_view(), asked.grant_id)
         assert known is not None, "what came under a grant has it"
-        result = self._result(asked.exchange_id, app, known)
+        result = self._result(app, known)
 
         def fill() -> None:
             for chunk in chunks:
@@ -487,17 +452,12 @@ class Consumer:
     def _now() -> float:
         return asyncio.get_running_loop().time()
 
-    def _result(self, exchange_id: bytes, actor: str, known: Grant) -> Result:
-        return self._spool.begin(
-            ledger_id=self._node.ledger_id,
-            exchange_id=exchange_id,
-            owner=(actor, known.request.provider),
-        )
+    def _result(self, actor: str, known: Grant) -> Result:
+        return self._spool.begin(owner=(actor, known.request.provider))
 
     def _attempt(self, wanted: Wanted, known: Grant, *, repeatable: bool) -> Attempt:
         """Begin a new exchange. Raises QueryRefused."""
         offered = dataset(self._node.executed_view(), known.request.provider, known.request.dataset)
-        private = X25519PrivateKey.generate() if offered and offered.sealed else None
         case_blinding, actor_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
         actor = (wanted.official or wanted.actor).encode()
         ledger_id = self._node.ledger_id
@@ -517,19 +477,12 @@ class Consumer:
                 ledger_id, role="case", blinding=case_blinding, content=wanted.case.encode()
             ),
             created_ms=self._node.clock.now_ms(),
-            seal_to=None if private is None else private.public_key().public_bytes_raw(),
             repeatable=repeatable,
             sign_in=wanted.sign_in,
         )
         if offered is not None:
             query_of(asked, known, offered)  # a malformed query leaves no trace on the ledger
-        return Attempt(
-            asked,
-            case_blinding,
-            actor_blinding,
-            None if private is None else private.private_bytes_raw(),
-            self._node.events.height,
-        )
+        return Attempt(asked, case_blinding, actor_blinding, self._node.events.height)
 
     def _signed(self, asked: ExchangeRequest) -> bytes:
         """Sign the request with the current time."""
@@ -545,21 +498,20 @@ class Consumer:
         result: Result,
         timeout_s: float,
         remember: Remember | None,
-    ) -> tuple[bytes, ReleaseHead]:
+    ) -> ReleaseHead:
         """Receive the release from the first of the provider's nodes that is reachable.
 
         Once a node may have the request, no other is asked, because that would make a second
         receipt. If the connection breaks, the same release continues with the next chunk. Returns
-        the node's id and the head.
+        the head.
         """
-        asked = attempt.asked
         provider = known.request.provider
         view = self._node.executed_view()
         served_by = member(view, serving(view, provider))
         assert served_by is not None, "a grant's provider is a member"
         network = self._node.network
         assert network is not None
-        arriving = Arriving(result, sealed=asked.seal_to is not None)
+        arriving = Arriving(result)
         failure: Exception | None = None
         nodes = served_by.nodes if attempt.node_id is None else (attempt.node_id,)
         for node_id in nodes:
@@ -570,7 +522,7 @@ class Consumer:
                     attempt.node_id = node_id
                     if remember is not None:
                         await remember(attempt)
-                return node_id, await self._arrived(node_id, attempt, provider, arriving, timeout_s)
+                return await self._arrived(node_id, attempt, provider, arriving, timeout_s)
             except PeerUnavailable as error:
                 failure = error
         detail = f"no node of {provider} can be reached: {failure}"
@@ -633,8 +585,6 @@ class Consumer:
         named = (receipt.request, receipt.case, receipt.actor)
         if named != (request, asked.case, asked.actor):
             raise ExchangeRefused("receipt-mismatch", "the receipt is of another request")
-        if (receipt.key_commitment is None) != (asked.seal_to is None):
-            raise ExchangeRefused("receipt-mismatch", "the content is not sealed as it has to be")
         if not opens(
             receipt.response,
             ledger_id,
@@ -689,8 +639,8 @@ class Consumer:
         )
         if line is not None:
             assert isinstance(line, ReceiptLine), "a receipt's line"
-            right = (line.version, line.purpose, line.sealed)
-            wanted = (asked.grant_version, asked.purpose, asked.seal_to is not None)
+            right = (line.version, line.purpose)
+            wanted = (asked.grant_version, asked.purpose)
             try:
                 item = parse_item(head.item)
             except Malformed as error:
@@ -700,54 +650,6 @@ class Consumer:
             if right == wanted:
                 return item, line.subjects_epoch
         raise ExchangeRefused("receipt-mismatch", "the record named holds no such receipt")
-
-    async def _key_record(
-        self,
-        node_id: bytes,
-        provider: str,
-        asked: ExchangeRequest,
-        acknowledged: bytes | None,
-        timeout_s: float,
-    ) -> bytes:
-        """Ask the provider's node for the record that holds the key of acknowledged content.
-
-        acknowledged: the certified record of the acknowledgement, None if there is none.
-        """
-        if acknowledged is None:
-            raise ExchangeRefused("not-acknowledged", "the acknowledgement is not certified")
-        network = self._node.network
-        assert network is not None
-        body = encode(KeyWanted(asked.exchange_id, acknowledged))
-        method = method_at(self._node.executed_view(), node_id, "key", provider)
-        failure: Exception | None = None
-        until_s = self._now() + timeout_s
-        for _ in range(KEY_TRIES_MAX):
-            try:
-                chunks = network.call(node_id, method, body, timeout_s=timeout_s)
-                record_id = await first_chunk(chunks)
-                if record_id is not None:
-                    return record_id
-            except RpcError as error:
-                raise ExchangeRefused(error.code, error.detail) from None
-            except PeerUnavailable as error:
-                failure = error
-                if self._now() >= until_s:
-                    break
-                await asyncio.sleep(KEY_PAUSE_S)
-        raise ExchangeRefused("key-missing", f"the provider cannot be reached: {failure}")
-
-    def _wrapped(
-        self, asked: ExchangeRequest, known: Grant, head: ReleaseHead, index: int
-    ) -> bytes | None:
-        """Return this exchange's wrapped key from the record at a leaf index, or None."""
-        for line, item in items_at(
-            self._node, index, kind="exchange.keys", department=known.request.provider
-        ):
-            if line.grant_id == asked.grant_id and isinstance(item, Key):
-                named = (item.exchange_id, item.receipt_record)
-                if named == (asked.exchange_id, head.receipt_record):
-                    return item.wrapped
-        return None
 
     def acknowledge_kept(
         self, attempt: Attempt, receipt_record: bytes, leaf_index: int, provider: str
@@ -761,32 +663,25 @@ class Consumer:
         ):
             same = line.grant_id == asked.grant_id and item.exchange_id == asked.exchange_id
             if same and isinstance(item, Receipt):
-                self._spawn(self._acknowledge(attempt, receipt_record, item, again=True))
+                self._spawn(self._acknowledge_once(attempt, receipt_record, item))
                 return
 
-    async def _acknowledge(
-        self, attempt: Attempt, receipt_record: bytes, receipt: Receipt, *, again: bool
-    ) -> bytes | None:
-        """Acknowledge an exchange. Returns the certified record, or None if there is none in time.
-
-        again: the acknowledgement may be on the ledger already. For sealed content it does not
-        wait for others.
-        """
+    async def _acknowledge_once(
+        self, attempt: Attempt, receipt_record: bytes, receipt: Receipt
+    ) -> None:
+        """Acknowledge a retried exchange, unless the ledger has its acknowledgement already."""
         asked = attempt.asked
         self._acknowledged.put(asked.exchange_id, True)
-        if again:
-            found = await asyncio.to_thread(
-                record_of,
-                self._node.store,
-                _acknowledgement(asked, receipt_record, receipt),
-                grant_id=asked.grant_id,
-                department=self._author.department,
-                since_height=attempt.since_height,
-            )
-            if found is not None:
-                return found
-        outcome = await self._acknowledge_soon(attempt, receipt_record, receipt)
-        return outcome.record.record_id if isinstance(outcome, Placed) else None
+        found = await asyncio.to_thread(
+            record_of,
+            self._node.store,
+            _acknowledgement(asked, receipt_record, receipt),
+            grant_id=asked.grant_id,
+            department=self._author.department,
+            since_height=attempt.since_height,
+        )
+        if found is None:
+            await self._acknowledge_soon(attempt, receipt_record, receipt)
 
     def _acknowledge_soon(
         self, attempt: Attempt, receipt_record: bytes, receipt: Receipt
@@ -795,8 +690,7 @@ class Consumer:
         asked = attempt.asked
         self._acknowledged.put(asked.exchange_id, True)
         item = encode(_acknowledgement(asked, receipt_record, receipt))
-        pause_s = None if attempt.private is None else 0.0
-        return self._acknowledgements.add(asked.grant_id, item, pause_s=pause_s)
+        return self._acknowledgements.add(asked.grant_id, item)
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> None:
         task = asyncio.ensure_future(work)
@@ -836,24 +730,6 @@ def query_bytes(query: dict[str, Any]) -> bytes:
     return data
 
 
-def _unsealed(attempt: Attempt, receipt: Receipt, wrapped: bytes | None, result: Result) -> bytes:
-    """Unseal acknowledged content with its key, and return the key. Raises ExchangeRefused.
-
-    wrapped: the key as the ledger has it, None if it is not certified at this node.
-    """
-    if wrapped is None:
-        raise ExchangeRefused("key-missing", "the key is not certified at this node")
-    assert attempt.private is not None and receipt.key_commitment is not None, "it is sealed"
-    private = X25519PrivateKey.from_private_bytes(attempt.private)
-    names = {"ledger_id": attempt.asked.ledger_id, "exchange_id": attempt.asked.exchange_id}
-    try:
-        content_key = unwrap(wrapped, private, **names)
-        result.unseal(content_key, key_commitment=receipt.key_commitment)
-    except SealBroken as error:
-        raise ExchangeRefused("key-mismatch", str(error)) from None
-    return content_key
-
-
 def _checked_content(
     asked: ExchangeRequest, receipt: Receipt, result: Result, next_offset: int | None
 ) -> Answer | None:
@@ -866,10 +742,7 @@ def _checked_content(
     answer = None
     rows = size = 0
     for number in range(result.count):
-        try:
-            content = result.chunk(number)
-        except SealBroken as error:
-            raise ExchangeRefused("seal-broken", str(error)) from None
+        content = result.chunk(number)
         try:
             answer = ANSWER.decode(content)
         except Malformed as error:

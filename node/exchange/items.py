@@ -1,6 +1,6 @@
 """The items of exchanges on the ledger: puts them there, many in one signed record, and finds them.
 
-Items are receipts, acknowledgements, keys, voids and denials. They gather while earlier batches are
+Items are receipts, acknowledgements, voids and denials. They gather while earlier batches are
 under way, and during a pause if there is one. So a busier node makes larger batches, which helps
 because a block costs every node the same whatever it holds.
 
@@ -27,8 +27,6 @@ from contracts.exchanges import (
     Acknowledgements,
     Denials,
     Item,
-    Key,
-    Keys,
     Line,
     Receipt,
     ReceiptLine,
@@ -74,7 +72,6 @@ TIMEOUT_S = 30.0
 _BODIES: Mapping[str, Callable[..., Format]] = {
     "exchange.receipts": Receipts,
     "exchange.acknowledgements": Acknowledgements,
-    "exchange.keys": Keys,
     "exchange.voids": Voids,
     "exchange.denials": Denials,
 }
@@ -95,13 +92,12 @@ Outcome = Placed | ports.Rejected | Unknown
 
 @dataclass(frozen=True, slots=True)
 class Right:
-    """The terms of a receipt: version, purpose and legal basis of its grant. sealed: whether the
-    content is sealed. subjects_epoch: of the key of its subject tags."""
+    """The terms of a receipt: version, purpose and legal basis of its grant. subjects_epoch: of
+    the key of its subject tags."""
 
     version: int
     purpose: str
     legal_basis: str
-    sealed: bool = False
     subjects_epoch: int = 0
 
 
@@ -122,7 +118,6 @@ class Batcher:
 
     pause_s(): time that items gather after the first one, unless one has less. keep: writes to
     disk, for a whole batch, the data that has to be there before its record may be on the ledger.
-    valid_ms(): validity of the records, None for the usual one.
     One batch is under way at a time, however long an outage lasts. So the next one becomes larger.
     Invariant: while an item waits, `_go` is due, or a batch is under way.
     """
@@ -135,14 +130,12 @@ class Batcher:
         author: Author,
         pause_s: Callable[[], float] = lambda: 0.0,
         keep: Callable[[Sequence[Begun]], Awaitable[None]] | None = None,
-        valid_ms: Callable[[], int | None] = lambda: None,
     ) -> None:
         self._kind = kind
         self._node = node
         self._author = author
         self._pause_s = pause_s
         self._keep = keep
-        self._valid_ms = valid_ms
         self._waiting: list[_Item] = []
         self._due: asyncio.TimerHandle | None = None
         self._latest_s = 0.0
@@ -259,7 +252,6 @@ class Batcher:
                 actor=ACTOR,
                 items=tuple(item.data for item in ordered),
                 items_root=lines[0].items_root if len(lines) == 1 else None,
-                valid_ms=self._valid_ms(),
             )
         )
         outcome = await self._node.submit(record.to_bytes(), wait="certified", timeout_s=None)
@@ -356,8 +348,7 @@ def _line(item: _Item, root: bytes, count: int, rows: int, size_bytes: int) -> R
     if right is None:
         return Line(item.grant_id, count, root)
     terms = (right.version, right.purpose, right.legal_basis)
-    handling = (right.sealed, right.subjects_epoch)
-    return ReceiptLine(item.grant_id, *terms, count, rows, size_bytes, root, *handling)
+    return ReceiptLine(item.grant_id, *terms, count, rows, size_bytes, root, right.subjects_epoch)
 
 
 # The search for items in this node's own ledger.
@@ -368,7 +359,7 @@ def _line(item: _Item, root: bytes, count: int, rows: int, size_bytes: int) -> R
 LINES_REMEMBERED_MAX = 8
 """Limit of the records whose lines `Lines` caches, for exchanges that ask about them together."""
 
-_HALVES = ("exchange.receipts", "exchange.acknowledgements", "exchange.keys", "exchange.voids")
+_HALVES = ("exchange.receipts", "exchange.acknowledgements", "exchange.voids")
 
 
 async def certified_place(node: Node, record_id: bytes, *, timeout_s: float) -> Place | None:
@@ -485,8 +476,7 @@ def judged(
     the height at which it was prepared:
 
     - There is no receipt. The record may be under way, or in a block that this node lacks still.
-    - The consumer has acknowledged it, or its key is on the ledger if it is sealed. The data
-      arrived.
+    - The consumer has acknowledged it. The data arrived.
     - It was voided before. Nothing is left to do.
     - Otherwise the node has to void the receipt.
     """
@@ -495,19 +485,15 @@ def judged(
     since = min(each.since_height for each in unfinished.values())
     found: dict[bytes, bytes] = {}
     seen: set[bytes] = set()
-    sealed: set[bytes] = set()
     wanted = {exchange_id: each.grant_id for exchange_id, each in unfinished.items()}
     for record, item in _items_since(reader, since, wanted):
         if isinstance(item, Receipt) and record.header.department == department:
             found[item.exchange_id] = record.record_id
             seen.add(item.exchange_id)
-            if item.key_commitment is not None:
-                sealed.add(item.exchange_id)
         elif isinstance(item, Acknowledgement):
-            named = found.get(item.exchange_id) == item.receipt_record
-            if named and item.exchange_id not in sealed:
+            if found.get(item.exchange_id) == item.receipt_record:
                 del found[item.exchange_id]
-        elif isinstance(item, Key | Void) and record.header.department == department:
+        elif isinstance(item, Void) and record.header.department == department:
             found.pop(item.exchange_id, None)
     return JudgedExchanges(found, tuple(each for each in unfinished if each not in seen))
 

@@ -434,7 +434,7 @@ class Preparer:
         assert offered is not None, "an approved grant has its dataset"
         reading = self._reading(asked, known, offered)
         key = await self._tag_keys.of(known) if offered.needs_tags else None
-        result = self._result(asked, offered)
+        result = self._spool.begin(owner=(asked.consumer,))
         timeout_s = self._limits.source_timeout_ms / 1000 + 1.0
         measures, name, began_s = self._node.measures, offered.offer.name, time.monotonic()
         is_short = reading.named is not None and len(reading.named) <= SHORT_MAX
@@ -477,14 +477,6 @@ class Preparer:
         timeout_s = self._limits.source_timeout_ms / 1000
         return reading.began_s is not None and time.monotonic() >= reading.began_s + timeout_s
 
-    def _result(self, asked: ExchangeRequest, offered: Dataset) -> Result:
-        return self._spool.begin(
-            ledger_id=self._node.ledger_id,
-            exchange_id=asked.exchange_id,
-            owner=(asked.consumer,),
-            sealed=offered.sealed,
-        )
-
     def refused(
         self, asked: ExchangeRequest, known: Grant, denied: Denied, subjects: "_Subjects | None"
     ) -> Prepared:
@@ -496,7 +488,7 @@ class Preparer:
         """
         offered = dataset(self._node.executed_view(), known.request.provider, known.request.dataset)
         assert offered is not None, "an approved grant has its dataset"
-        result = self._result(asked, offered)
+        result = self._spool.begin(owner=(asked.consumer,))
         try:
             for chunk in chunks_of(asked.fields, ()):
                 result.add(chunk)
@@ -506,7 +498,7 @@ class Preparer:
             raise _translated(error, offered.offer.name) from None
         if subjects is not None and not subjects.named:
             subjects = _Subjects(subjects.epoch)
-        prepared = self._prepared(asked, known, offered, result, SMALLEST, subjects)
+        prepared = self._prepared(asked, known, result, SMALLEST, subjects)
         prepared.denied = denied
         return prepared
 
@@ -527,8 +519,6 @@ class Preparer:
         refusal = unnamed(query, known, offered)
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
-        if offered.sealed and asked.seal_to is None:
-            raise Denied("seal-required", f"{offered.publisher}/{offered.offer.name} is sealed")
         named = named_subjects(query, offered.subject_field)
         if name == PEOPLES_USES:
             try:
@@ -572,7 +562,7 @@ class Preparer:
         self._silent.discard(offered.offer.name)
         self._tag(known, key, reading, people)
         more = Counts(1, stepped(cut.count), stepped_bytes(result.size_bytes))
-        prepared = self._prepared(asked, known, offered, result, more, reading.subjects)
+        prepared = self._prepared(asked, known, result, more, reading.subjects)
         if cut.more:
             prepared.next_offset = (reading.query.offset or 0) + cut.count
         return prepared
@@ -624,7 +614,6 @@ class Preparer:
         self,
         asked: ExchangeRequest,
         known: Grant,
-        offered: Dataset,
         result: Result,
         more: Counts,
         subjects: _Subjects | None,
@@ -659,7 +648,7 @@ class Preparer:
         if subjects is not None and subjects.named:
             proofs = b"".join([each.proof for each in tagged])
             shown = ShownSubjects(subjects_blinding, proofs)
-        right = Right(*terms, offered.sealed, epoch)
+        right = Right(*terms, epoch)
         return Prepared(asked, known, right, result, blinding, receipt, subjects, begun, shown)
 
     def _receipt(
@@ -670,7 +659,7 @@ class Preparer:
         named: tuple[bytes, Sequence[bytes]] | None,
         blinding: bytes,
     ) -> Receipt:
-        """Make the receipt that the provider signs. Of sealed content, it names the sealed chunks.
+        """Make the receipt that the provider signs.
 
         more: the amounts that the exchange counts. named: for a dataset that names its subjects,
         the blinding of their tags, and the tags. blinding: of the content.
@@ -687,14 +676,13 @@ class Preparer:
                 ledger_id,
                 role="response",
                 blinding=blinding,
-                content=root_of(result.sealed_hashes if result.is_sealed else result.hashes),
+                content=root_of(result.hashes),
             ),
             case=asked.case,
             rows=more.rows,
             size_bytes=more.size_bytes,
             subjects=subjects,
             subjects_root=root,
-            key_commitment=result.key_commitment if result.is_sealed else None,
             actor=asked.actor,
         )
 

@@ -19,10 +19,8 @@ import structlog
 
 from contracts.consortium import department_of_key, setting, speaks_for
 from contracts.exchanges import (
-    Acknowledgement,
     Denial,
     ExchangeRequest,
-    Key,
     SignedRequest,
     Void,
     admissible,
@@ -38,7 +36,6 @@ from ledger.bounded import Kept, Shares
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.records import Record
-from ledger.sealing import wrap
 from ledger.signatures import verify
 from ledger.statements import exchange_request_statement
 from ledger.types import NodeId
@@ -50,14 +47,12 @@ from node.exchange.items import (
     Batcher,
     Outcome,
     Placed,
-    certified_place,
-    items_at,
     judged,
 )
 from node.exchange.preparing import Denied, Prepared, Preparer, Reserved
 from node.exchange.showing import Showing
 from node.exchange.sources.port import Sources
-from node.exchange.spool import KEY_WANTED, RESUME, ReleaseHead, Spool
+from node.exchange.spool import RESUME, ReleaseHead, Spool
 from node.exchange.tagging import TagKeys
 from node.exchange.vault import Unfinished, Vault
 from node.peers.rpc import Part, RpcError
@@ -219,9 +214,6 @@ CATCH_UP_S = 1.0
 BY_AMOUNTS = ("rows-exhausted", "bytes-exhausted")
 """Refusals of a receipt that depend on the data."""
 
-KEY_VALID_MS_MIN = 5_000
-"""Least validity of a record with a sealed exchange's key, because nodes' clocks may differ."""
-
 REPEATABLE_S = 600.0
 """Seconds that a repeatable exchange is kept."""
 
@@ -268,9 +260,7 @@ class _Provided:
     """An exchange whose data was read.
 
     item: its receipt. placed: the place of that, once certified. sent: number of chunks that may
-    have left. key_record: for a sealed exchange, the record with its key. handover: puts that on
-    the ledger. key_leaves: True from its submission until its outcome is known. timer: ends the
-    state. concluded: the node has decided whether the receipt stands.
+    have left. timer: ends the state. concluded: the node has decided whether the receipt stands.
     """
 
     prepared: Prepared
@@ -279,23 +269,13 @@ class _Provided:
     item: bytes = b""
     state: _Phase = _Phase.CERTIFYING
     sent: int = 0
-    key_record: bytes | None = None
-    keying: asyncio.Lock = field(default_factory=asyncio.Lock)
-    handover: asyncio.Task[bytes] | None = None
-    key_leaves: bool = False
     timer: asyncio.TimerHandle | None = None
     concluded: bool = False
 
     @property
     def complete(self) -> bool:
-        """True if all data has left, including the key of a sealed exchange."""
-        all_sent = self.sent == self.prepared.result.count
-        return all_sent and (not self.sealed or self.key_record is not None)
-
-    @property
-    def sealed(self) -> bool:
-        """True if chunks leave as ciphertext, and their key after the acknowledgement."""
-        return self.prepared.right.sealed
+        """True if all data has left."""
+        return self.sent == self.prepared.result.count
 
     @property
     def repeats(self) -> bool:
@@ -305,7 +285,7 @@ class _Provided:
         """
         if self.prepared.asked.repeatable:
             return self.release.stopped is None or self.release.stopped.by_time_alone
-        return self.complete and (self.sealed or self.prepared.result.count > 1)
+        return self.complete and self.prepared.result.count > 1
 
 
 class Provider:
@@ -340,7 +320,6 @@ class Provider:
         self._receipts = batcher("exchange.receipts", keep=vault.begin, pause_s=self._pause_s)
         self._denials = batcher("exchange.denials", pause_s=lambda: DENIALS_PAUSE_S)
         self._voids = batcher("exchange.voids")
-        self._keys = batcher("exchange.keys", valid_ms=self._key_valid_ms)
         self._denied: dict[tuple[bytes, str, str], tuple[bytes, Denial]] = {}
         self._denials_waiting: Shares[str] = Shares(DENIALS_WAITING_MAX)
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -383,7 +362,7 @@ class Provider:
                 self._end(exchange)
         await self._receipts.stop()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        for batcher in (self._keys, self._denials, self._voids):
+        for batcher in (self._denials, self._voids):
             await batcher.stop()
         await self._vault.idle()
 
@@ -425,28 +404,6 @@ class Provider:
         async for part in self._release(exchange, start=min(wanted.number, exchange.sent)):
             yield part
 
-    async def key(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
-        """Serve the RPC `key`: once the consumer's acknowledgement of sealed content is certified,
-        send the id of the record with its key. Raises RpcError."""
-        try:
-            wanted = KEY_WANTED.decode(body)
-        except Malformed as error:
-            raise RpcError("malformed-request", str(error)) from None
-        exchange = self._known(sender, wanted.exchange_id)
-        async with exchange.keying:
-            if exchange.handover is None:
-                placed = await self._until_placed(exchange)
-                await self._check_acknowledged(exchange, placed, wanted.acknowledgement_record)
-                exchange.handover = self._spawn(self._hand_over_key(exchange, placed))
-                exchange.handover.add_done_callback(_seen)
-            try:
-                # It goes on if the connection breaks: the ledger would refuse a second key.
-                record_id = await asyncio.shield(exchange.handover)
-            except RpcError:
-                exchange.handover = None
-                raise
-        yield record_id
-
     def _pause_s(self) -> float:
         """Return how long receipts gather now."""
         return min(RECEIPTS_PAUSE_S_MAX, RECEIPTS_PAUSE_S * (self.in_flight - 1))
@@ -460,63 +417,6 @@ class Provider:
 
     def _speaks_for(self, sender: bytes, consumer: str) -> bool:
         return speaks_for(self._node.executed_view(), NodeId(sender), consumer)
-
-    async def _check_acknowledged(
-        self, exchange: _Provided, placed: Placed, record_id: bytes
-    ) -> None:
-        """Raise RpcError unless this ledger holds the consumer's certified acknowledgement."""
-        receipt, asked = exchange.prepared.receipt, exchange.prepared.asked
-        expected = Acknowledgement(
-            asked.exchange_id, placed.record.record_id, receipt.request, receipt.response
-        )
-        left_s = max(0.0, self._left_s(exchange.release))
-        place = await certified_place(self._node, record_id, timeout_s=left_s)
-        found = place is not None and any(
-            line.grant_id == asked.grant_id and item == expected
-            for line, item in items_at(
-                self._node,
-                place.leaf_index,
-                kind="exchange.acknowledgements",
-                department=asked.consumer,
-            )
-        )
-        if not found or not exchange.sealed:
-            raise RpcError("not-acknowledged", "the ledger holds no such acknowledgement")
-
-    async def _hand_over_key(self, exchange: _Provided, placed: Placed) -> bytes:
-        """Put the key, wrapped for the consumer, on the ledger. Returns the id of its record."""
-        prepared, asked = exchange.prepared, exchange.prepared.asked
-        assert prepared.result.content_key is not None and asked.seal_to is not None
-        names = {"ledger_id": asked.ledger_id, "exchange_id": asked.exchange_id}
-        try:
-            wrapped = wrap(prepared.result.content_key, asked.seal_to, **names)
-        except ValueError:
-            raise RpcError("malformed-request", "seal_to is no key") from None
-
-        def leaving() -> ports.Rejected | None:
-            size = prepared.result.size_bytes - exchange.release.delivered_bytes
-            stop = exchange.release.take(size, self._moment(), self.endings)
-            exchange.key_leaves = stop is None
-            return None if stop is None else ports.Rejected(stop.code, stop.detail)
-
-        item = Key(asked.exchange_id, placed.record.record_id, wrapped)
-        outcome = await self._keys.add(asked.grant_id, encode(item), leaving=leaving)
-        stop = Stop("not-certified", "the key was not certified in time")
-        if isinstance(outcome, Placed):
-            exchange.key_record = outcome.record.record_id
-        elif isinstance(outcome, ports.Rejected):
-            stop = Stop(outcome.code, outcome.detail)
-        else:  # the node stops; the next start finds out
-            raise RpcError(stop.code, stop.detail)
-        exchange.key_leaves = False
-        if exchange.key_record is None:
-            exchange.release.end(stop)
-        if exchange.state is _Phase.OVER and not exchange.concluded:
-            self._conclude(exchange)
-        self._close(exchange)
-        if exchange.key_record is None:
-            raise RpcError(stop.code, stop.detail)
-        return exchange.key_record
 
     def _parsed(self, sender: bytes, body: bytes) -> tuple[SignedRequest, ExchangeRequest]:
         """Parse a request that a node sends for its department, or for one that this hosts."""
@@ -816,12 +716,7 @@ class Provider:
         exchange.prepared.result.discard()
 
     def _conclude(self, exchange: _Provided) -> None:
-        """Count the exchange as served if all data has left. If not, void its receipt.
-
-        While its key is on the way to the ledger, nobody knows: `_hand_over_key` calls this again.
-        """
-        if exchange.key_leaves:
-            return
+        """Count the exchange as served if all data has left. If not, void its receipt."""
         exchange.concluded = True
         asked, release = exchange.prepared.asked, exchange.release
         if exchange.complete:
@@ -847,10 +742,6 @@ class Provider:
     def _window_ms(self) -> int:
         return setting(self._node.executed_view(), "release-window-ms")
 
-    def _key_valid_ms(self) -> int:
-        """Return the validity of a record with a key. After an outage it must not leave late."""
-        return max(self._window_ms(), KEY_VALID_MS_MIN)
-
     # Release.
 
     async def _release(self, exchange: _Provided, *, start: int) -> AsyncIterator[Part]:
@@ -865,7 +756,7 @@ class Provider:
                 placed.record.record_id,
                 exchange.item,
                 prepared.blinding,
-                tuple(result.sealed_hashes if exchange.sealed else result.hashes),
+                tuple(result.hashes),
                 prepared.next_offset,
                 prepared.shown,
             )
@@ -890,9 +781,9 @@ class Provider:
         def take() -> Sequence[bytes]:
             chunks, size, stop = before, 0, exchange.release.stopped
             if stop is None and number < result.count:
-                chunk = result.sealed_chunk(number) if exchange.sealed else result.chunk(number)
+                chunk = result.chunk(number)
                 chunks = (*before, chunk)
-                size = 0 if number < exchange.sent or exchange.sealed else len(chunk)
+                size = 0 if number < exchange.sent else len(chunk)
             stop = exchange.release.take(size, self._moment(), self.endings)
             if stop is not None:
                 self._close(exchange)
@@ -1030,9 +921,3 @@ class Provider:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
-
-
-def _seen(handover: asyncio.Task[bytes]) -> None:
-    """Mark a refusal as retrieved, because the caller may have gone."""
-    if not handover.cancelled():
-        handover.exception()

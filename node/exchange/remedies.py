@@ -75,20 +75,6 @@ FAILURES: dict[str, Explanation] = {
         "voids the receipt, with what had left.",
         "Ask again.",
     ),
-    "key-missing": Explanation(
-        "The consumer acknowledged sealed content and got no key in time. `concordat audit gaps` "
-        "shows it.",
-        "Ask again; if it stays so, ask the provider.",
-    ),
-    "key-mismatch": Explanation(
-        "The key that came does not open the content, or is not the one that the receipt commits "
-        "to.",
-        "Tell the provider: both records are evidence on the ledger.",
-    ),
-    "seal-broken": Explanation(
-        "A sealed chunk does not open under the right key.",
-        "Tell the provider: its receipt commits to these chunks.",
-    ),
     "unknown-exchange": Explanation(
         "The connection broke, and the provider no longer keeps the exchange: its window is over, "
         "or its node restarted. If there was a receipt, the provider voids it.",

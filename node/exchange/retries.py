@@ -73,7 +73,6 @@ class Under(msgspec.Struct, frozen=True):
     chunks: int
     size_bytes: int
     blinding: bytes
-    content_key: bytes | None
 
 
 class Retainable(msgspec.Struct, frozen=True):
@@ -136,7 +135,6 @@ class Retained:
             result.count,
             result.size_bytes,
             received.blinding,
-            received.content_key,
         )
         answered = msgspec.structs.replace(entry, answer=answer)
         if not self._has_room(name, answered):
@@ -389,7 +387,6 @@ class Retries:
             asked.grant_version,
             answer.blinding,
             asked.request_blinding,
-            answer.content_key,
         )
 
     def _grant(self, grant_id: bytes) -> Grant:

@@ -6,28 +6,29 @@ release's head. So the consumer checks each chunk as it arrives, and an interrup
 with the next chunk.
 
 Both sides write a result to their spool chunk by chunk, within a limit of bytes. A result of a
-single small chunk stays in memory as it is. Any other is encrypted in the form in which sealed
-exchanges send it (`ledger.sealing`), under a key that only memory holds. Up to MEMORY_BYTES the
-ciphertext stays in memory. A larger one goes to a nameless file in the spool folder, which vanishes
-with the process.
+single small chunk stays in memory as it is. Any other is encrypted with ChaCha20-Poly1305
+(RFC 8439) under a random key that only memory holds; the nonce is the chunk's number. Up to
+MEMORY_BYTES the ciphertext stays in memory. A larger one goes to a nameless file in the spool
+folder, which vanishes with the process.
 """
 
-import secrets
 import tempfile
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Annotated, TypeAlias
 
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from msgspec import Meta
 
 from contracts.catalog import VALUES_MAX
 from ledger.bounded import Shares
 from ledger.codec import Decoder, Format, encode
-from ledger.sealing import CONTENT_KEY_BYTES, Seal, SealBroken, seal_of
 from ledger.tree import leaf_hash
 from ledger.types import Hash, Natural
 from ledger.vrf import PROOF_BYTES
+from node.errors import Unavailable
 from node.shell.files import unavailable
 
 CHUNK_BYTES = 256 * 1024
@@ -100,20 +101,9 @@ class Resume(Format, frozen=True):
     number: Natural
 
 
-class KeyWanted(Format, frozen=True):
-    """Body of the RPC `key`, which asks for the key of sealed content.
-
-    acknowledgement_record: id of the record with the consumer's acknowledgement.
-    """
-
-    exchange_id: Hash
-    acknowledgement_record: Hash
-
-
 ANSWER: Decoder[Answer] = Decoder(Answer, what="answer", bytes_max=CHUNK_BYTES_MAX)
 RELEASE_HEAD: Decoder[ReleaseHead] = Decoder(ReleaseHead, what="release", bytes_max=HEAD_BYTES_MAX)
 RESUME: Decoder[Resume] = Decoder(Resume, what="resumption", bytes_max=256)
-KEY_WANTED: Decoder[KeyWanted] = Decoder(KeyWanted, what="wish for a key", bytes_max=256)
 
 
 def chunks_of(fields: Sequence[str], rows: Iterable[Row]) -> Iterator[bytes]:
@@ -180,19 +170,9 @@ class Spool:
         self._parts: Shares[Owner] = Shares(bytes_max)
         self._spare: dict[Result, None] = {}
 
-    def begin(
-        self, *, ledger_id: bytes, exchange_id: bytes, owner: Owner, sealed: bool = False
-    ) -> "Result":
-        """Make an empty result. owner: the owner whose share it takes. sealed: encrypt it whatever
-        its size, because its ciphertext is needed."""
-        return Result(
-            self,
-            self._folder,
-            ledger_id=ledger_id,
-            exchange_id=exchange_id,
-            owner=owner,
-            sealed=sealed,
-        )
+    def begin(self, *, owner: Owner) -> "Result":
+        """Create an empty result whose bytes count against the quota of `owner`."""
+        return Result(self, self._folder, owner=owner)
 
     def take(self, owner: Owner, size_bytes: int) -> None:
         """Count more spooled bytes, and discard spare results if they need room. Raises SpoolFull.
@@ -230,30 +210,18 @@ class Spool:
 
 
 class Result:
-    """One result. Write it with `add` and `finish`, or with `add_sealed`. Then read and `discard`
-    it.
+    """One result. Write it with `add` and `finish`, then read and `discard` it.
 
-    hashes: leaf hashes of the chunks, in order. sealed_hashes: leaf hashes of the ciphertexts, if
-    any. size_bytes: of the content, or of ciphertext that came without its key. is_sealed: whether
-    it leaves as ciphertext. is_spare: whether it gives way to others. content_key: None if there is
-    no ciphertext, or if its key is unknown.
+    Attributes:
+        hashes: Leaf hashes of the chunks, in order.
+        size_bytes: Size of the content.
+        is_spare: Whether the spool may evict the result.
     """
 
-    def __init__(
-        self,
-        spool: Spool,
-        folder: Path,
-        *,
-        ledger_id: bytes,
-        exchange_id: bytes,
-        owner: Owner,
-        sealed: bool,
-    ) -> None:
+    def __init__(self, spool: Spool, folder: Path, *, owner: Owner) -> None:
         self._spool = spool
         self._owner = owner
         self._folder = folder
-        self._names = {"ledger_id": ledger_id, "exchange_id": exchange_id}
-        self.is_sealed = sealed
         self._held: bytes | None = None
         self._file: tempfile.SpooledTemporaryFile[bytes] | None = None
         self._reading = threading.Lock()
@@ -261,10 +229,8 @@ class Result:
         self._spooled = 0
         self._discarded = False
         self.is_spare = False
-        self._seal: Seal | None = None
-        self.content_key: bytes | None = None
+        self._cipher: ChaCha20Poly1305 | None = None
         self.hashes: list[bytes] = []
-        self.sealed_hashes: list[bytes] = []
         self.size_bytes = 0
 
     @property
@@ -277,61 +243,45 @@ class Result:
         """True if the result is in memory. Reading it then takes no longer than using a thread."""
         return self._spooled <= MEMORY_BYTES
 
-    @property
-    def key_commitment(self) -> bytes:
-        """The commitment to the content key of a sealed result."""
-        assert self._seal is not None, "the result is sealed"
-        return self._seal.commitment
-
     def add(self, chunk: bytes) -> None:
         """Add the next chunk. Raises SpoolFull, Unavailable. Blocks if it goes to a file."""
         before, self._held = self._held, chunk
         if before is not None:
-            self._write(before, last=False)
+            self._write(before)
 
     def finish(self) -> None:
         """End the result, which has at least one chunk. Raises SpoolFull, Unavailable."""
         last = self._held
         assert last is not None, "a result has a chunk"
-        if self.is_sealed or self._places or len(last) > MEMORY_BYTES:
+        if self._places or len(last) > MEMORY_BYTES:
             self._held = None
-            self._write(last, last=True)
+            self._write(last)
         else:
             self._take(last)
             self._count(last)
 
-    def add_sealed(self, sealed: bytes) -> None:
-        """Add the next chunk as ciphertext, without its key. Raises SpoolFull, Unavailable."""
-        self.sealed_hashes.append(leaf_hash(sealed))
-        self.size_bytes += len(sealed)
-        self._append(sealed)
-
-    def unseal(self, content_key: bytes, *, key_commitment: bytes) -> None:
-        """Set the key of the ciphertext. Raises SealBroken if it is not the one committed to."""
-        found = seal_of(content_key, **self._names)
-        if found.commitment != key_commitment:
-            raise SealBroken("the content key", "it is not the one that the receipt commits to")
-        self.content_key, self._seal = content_key, found
-
-    def sealed_chunk(self, number: int) -> bytes:
-        """Read a chunk's ciphertext, 0 ≤ number < count, if there is one. Raises Discarded."""
-        place, length = self._places[number]
-        with self._reading:
-            self._check_kept()
-            assert self._file is not None, "chunks with a place are in the file"
-            self._file.seek(place)
-            return self._file.read(length)
-
     def chunk(self, number: int) -> bytes:
-        """Read a chunk, 0 ≤ number < count. Raises Discarded, and SealBroken if it was sealed
-        wrongly."""
+        """Read a chunk, 0 ≤ number < count.
+
+        Raises:
+            Discarded: The result was discarded.
+            Unavailable: The spool file is corrupt.
+        """
         if self._held is not None:
             self._check_kept()
             return self._held
-        last = number == self.count - 1
-        sealed = self.sealed_chunk(number)
-        assert self._seal is not None, "the key of what is read is known"
-        return self._seal.open(sealed, number=number, last=last)
+        offset, length = self._places[number]
+        with self._reading:
+            self._check_kept()
+            assert self._file is not None and self._cipher is not None, "the chunk was written"
+            self._file.seek(offset)
+            ciphertext = self._file.read(length)
+        try:
+            return self._cipher.decrypt(_nonce(number), ciphertext, None)
+        except InvalidTag:
+            raise Unavailable(
+                f"a spool file in {self._folder} is corrupt", remedy="Check that disk."
+            ) from None
 
     def spare(self) -> None:
         """Keep the result only until the spool needs its room."""
@@ -352,14 +302,11 @@ class Result:
         if self._discarded:
             raise Discarded("the result is not kept any more")
 
-    def _write(self, chunk: bytes, *, last: bool) -> None:
-        if self._seal is None:
-            self.content_key = secrets.token_bytes(CONTENT_KEY_BYTES)
-            self._seal = seal_of(self.content_key, **self._names)
-        sealed = self._seal.seal(chunk, number=len(self._places), last=last)
-        self.sealed_hashes.append(leaf_hash(sealed))
+    def _write(self, chunk: bytes) -> None:
+        if self._cipher is None:
+            self._cipher = ChaCha20Poly1305(ChaCha20Poly1305.generate_key())
         self._count(chunk)
-        self._append(sealed)
+        self._append(self._cipher.encrypt(_nonce(len(self._places)), chunk, None))
 
     def _count(self, chunk: bytes) -> None:
         self.hashes.append(leaf_hash(chunk))
@@ -369,10 +316,10 @@ class Result:
         self._spool.take(self._owner, len(data))
         self._spooled += len(data)
 
-    def _append(self, sealed: bytes) -> None:
+    def _append(self, ciphertext: bytes) -> None:
         if len(self._places) >= CHUNKS_MAX:
             raise SpoolFull(f"a result has at most {CHUNKS_MAX} chunks")
-        self._take(sealed)
+        self._take(ciphertext)
         place = sum(self._places[-1]) if self._places else 0
         try:
             if self._file is None:
@@ -380,11 +327,15 @@ class Result:
                     MEMORY_BYTES, dir=str(self._folder)
                 )
             self._file.seek(place)
-            self._file.write(sealed)
+            self._file.write(ciphertext)
             self._file.flush()
         except OSError as error:
             raise unavailable(error, self._folder) from None
-        self._places.append((place, len(sealed)))
+        self._places.append((place, len(ciphertext)))
+
+
+def _nonce(number: int) -> bytes:
+    return number.to_bytes(12, "big")
 
 
 def fits(chunk: bytes, number: int, hashes: Sequence[bytes]) -> bool:

@@ -202,7 +202,7 @@ class Requested(msgspec.Struct, array_like=True, tag="consumer"):
     """The entry of an exchange at its consumer's node. It grows while the exchange goes on.
 
     app: name of the token that asked. actor: the same, or the pseudonym of a person. tag_proofs:
-    of the people whom the query names. content_key: of a sealed exchange.
+    of the people whom the query names.
     """
 
     grant_id: bytes
@@ -218,7 +218,6 @@ class Requested(msgspec.Struct, array_like=True, tag="consumer"):
     response_blinding: bytes | None = None
     subjects_blinding: bytes | None = None
     tag_proofs: bytes | None = None
-    content_key: bytes | None = None
     failed: NoData | None = None
 
 

@@ -217,7 +217,6 @@ def _asked(view: StateView, exchange_id: bytes, entry: Requested) -> AskedExchan
             )
             if blinding is not None
         },
-        content_key=None if entry.content_key is None else entry.content_key.hex(),
         failure=None if failed is None else _failure(failed),
     )
 
@@ -341,7 +340,6 @@ def _read(received: Received, start: int) -> ExchangeResult:
         next_offset=received.next_offset,
         response_blinding=received.blinding.hex(),
         request_blinding=received.request_blinding.hex(),
-        content_key=None if received.content_key is None else received.content_key.hex(),
     )
 
 

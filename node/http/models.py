@@ -390,8 +390,6 @@ class GrantView(BaseModel):
     size_bytes: int
     acknowledged: int
     voided: int
-    sealed: int
-    opened: int
     denied: int
 
 
@@ -399,8 +397,7 @@ class ExchangeResult(BaseModel):
     """Checked data, and the place of its receipt. next: `start` of the next rows of a large result,
     under the same receipt. next_offset: `offset` of the next window, which is an exchange of its
     own. response_blinding: opens the receipt's commitment to the rows. request_blinding: opens its
-    commitment to the fields and the query. content_key: of a sealed exchange, whose receipt commits
-    to the ciphertext; else null."""
+    commitment to the fields and the query."""
 
     exchange_id: Hex32
     fields: list[str]
@@ -412,7 +409,6 @@ class ExchangeResult(BaseModel):
     next_offset: int | None = None
     response_blinding: Hex32
     request_blinding: Hex32
-    content_key: Hex32 | None
 
 
 class ExchangeFailure(BaseModel):
@@ -426,9 +422,8 @@ class ExchangeFailure(BaseModel):
 class AskedExchange(BaseModel):
     """An exchange that this node requested. receipt_record: null if it was refused without a
     receipt. height: of the receipt, else 0. time_ms: of the receipt's record, else of the request.
-    blindings: open the receipt's commitments to request, response, case and actor. content_key: of
-    a sealed exchange, whose receipt commits to the ciphertext; else null. failure: null if the data
-    came."""
+    blindings: open the receipt's commitments to request, response, case and actor.
+    failure: null if the data came."""
 
     exchange_id: Hex32
     grant_id: Hex32
@@ -441,7 +436,6 @@ class AskedExchange(BaseModel):
     fields: list[str]
     query: dict[str, Any]
     blindings: dict[str, Hex32]
-    content_key: Hex32 | None
     failure: ExchangeFailure | None = None
 
 

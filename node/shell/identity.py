@@ -420,8 +420,7 @@ class KeyReused(Exception):
 class Draft:
     """A record's content as a client wants it. items and document exclude each other.
 
-    items_root: Merkle root of the items, if it is known. valid_ms: the record's validity, if that
-    is to be shorter than usual.
+    items_root: Merkle root of the items, if it is known.
     """
 
     kind: str
@@ -430,7 +429,6 @@ class Draft:
     items: tuple[bytes, ...] = ()
     document: bytes | None = None
     items_root: bytes | None = None
-    valid_ms: int | None = None
 
 
 class Author:
@@ -554,11 +552,9 @@ class Author:
             body=msgspec.Raw(encode(draft.body)),
             attached=attached,
         )
-        return self._signed(header, attached=data, valid_ms=draft.valid_ms)
+        return self._signed(header, attached=data)
 
-    def _signed(
-        self, header: RecordHeader, *, attached: bytes | None, valid_ms: int | None = None
-    ) -> Record:
+    def _signed(self, header: RecordHeader, *, attached: bytes | None) -> Record:
         """Sign a header with this node's key, to be valid from now on."""
         now_ms = self._clock.now_ms()
         window_ms = self._window_ms(now_ms)
@@ -567,7 +563,7 @@ class Author:
             ledger_id=self._ledger_id,
             key=self.identity.record_key,
             created_ms=now_ms,
-            valid_until_ms=now_ms + min(window_ms, valid_ms or window_ms),
+            valid_until_ms=now_ms + window_ms,
         )
         statement = record_statement(self._ledger_id, encode(header))
         return assemble_record(header, self.identity.sign_record(statement), attached=attached)

@@ -109,7 +109,7 @@ def _under(record: Record, item: bytes) -> bytes:
 
 
 ZEROS = bytes(32)
-RECEIPT = Receipt(ZEROS, ZEROS, ZEROS, ZEROS, 10, 10_000, 1, ZEROS, ZEROS, ZEROS)
+RECEIPT = Receipt(ZEROS, ZEROS, ZEROS, ZEROS, 10, 10_000, 1, ZEROS, ZEROS)
 LINE = ReceiptLine(GRANTED, *RIGHT, 1, 10, 10_000, items_root([encode(RECEIPT)]))
 HEADER = CONSORTIUM.record("health", "exchange.receipts", Receipts((LINE,)), items=(b"x",))
 

@@ -47,9 +47,7 @@ def put_exchange(grant_id: bytes, put: Put, right: tuple[int, str, str] = RIGHT)
     right: version, purpose and legal basis of the grant.
     """
     exchange_id, request, response, case, actor, subjects = (os.urandom(32) for _ in range(6))
-    receipt = encode(
-        Receipt(exchange_id, request, response, case, 10, 10_000, 10, subjects, None, actor)
-    )
+    receipt = encode(Receipt(exchange_id, request, response, case, 10, 10_000, 10, subjects, actor))
     line = ReceiptLine(grant_id, *right, 1, 10, 10_000, items_root([receipt]))
     record_id = put("exchange.receipts", Receipts((line,)), receipt)
     received = encode(Acknowledgement(exchange_id, record_id, request, response))

@@ -3,8 +3,7 @@
 SIGKILL, in the middle of the product's own code, as if somebody had pulled the plug there:
 
     chunk         the provider has let the third chunk of a release go
-    key           the provider holds the consumer's certified acknowledgement, and no key is out
-    acknowledge   the consumer holds sealed content and its certified receipt, and says nothing yet
+    acknowledge   the consumer holds the content and its certified receipt, and says nothing yet
 """
 
 import os
@@ -33,7 +32,7 @@ def _chunk() -> None:
         self: Provider, opened: Any, number: int, *before: bytes
     ) -> Callable[[], Sequence[bytes]]:
         nonlocal left
-        left += not opened.sealed
+        left += 1
         if left > CHUNKS:
             die()
         return honest(self, opened, number, *before)
@@ -41,15 +40,11 @@ def _chunk() -> None:
     Provider._leaving = leaving  # type: ignore[method-assign]
 
 
-def _key() -> None:
-    Provider._hand_over_key = die  # type: ignore[method-assign]
-
-
 def _acknowledge() -> None:
     Consumer._acknowledge_soon = die  # type: ignore[method-assign]
 
 
-POINTS = {"chunk": _chunk, "key": _key, "acknowledge": _acknowledge}
+POINTS = {"chunk": _chunk, "acknowledge": _acknowledge}
 
 
 def main(point: str, program: list[str]) -> None:

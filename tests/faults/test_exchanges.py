@@ -30,14 +30,14 @@ PROVIDER, CONSUMER = "housing", "tourism"
 PURPOSE, LEGAL_BASIS = "dpv:ResearchAndDevelopment", "dpv:LegalObligation"
 ROWS, ROW_BYTES = 200, 8_192
 FIELDS = [{"name": "number", "type": "text", "meaning": "which"}]
-OFFERS = {"flats": "internal", "illnesses": "sensitive"}
+OFFERS = {"flats": "internal"}
 WINDOW_MS = 8_000
 DAY_MS = 86_400_000
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Five nodes; one provides an ordinary and a sensitive dataset of a few MiB."""
+    """Five nodes; one provides a dataset of a few MiB."""
     made = Cluster(tmp_path_factory.mktemp("exchanges"))
     try:
         found_here(made, [Setting("release-window-ms", WINDOW_MS)])
@@ -187,67 +187,27 @@ def test_a_provider_killed_in_the_middle_of_a_stream_voids_it_and_serves_anew(
     assert gaps(cluster, grant_id) == []
 
 
-def test_a_provider_killed_before_the_key_withheld_it_and_the_auditor_sees(
-    cluster: Cluster,
-) -> None:
-    provider, consumer = cluster[PROVIDER], cluster[CONSUMER]
-    grant_id = granted(cluster, "illnesses")
-    restart(cluster, provider, "key")
-    answer = asked(consumer, grant_id, timeout_ms=4_000)
-    assert answer.status_code == 502 and answer.json()["code"] == "key-missing", answer.text
-    died(provider)
-    seen(cluster["health"], grant_id, exchanges=1, acknowledged=1, voided=0)
-    [halfway] = exchanges(cluster, grant_id)
-    assert (halfway["sealed"], halfway["ended"]) == (True, "no key")
-    restart(cluster, provider)
-    seen(cluster["health"], grant_id, exchanges=1, acknowledged=1, voided=1)
-    assert gaps(cluster, grant_id) == ["key-withheld"]
-    assert read(consumer, grant_id) == ROWS
-    seen(cluster["health"], grant_id, exchanges=2, acknowledged=2, voided=1)
-    first, second = exchanges(cluster, grant_id)
-    assert (first["ended"], second["ended"]) == ("voided, key withheld", "complete")
-
-
-def test_a_consumer_killed_before_it_acknowledges_sealed_content_gets_no_key(
-    cluster: Cluster,
-) -> None:
-    consumer = cluster[CONSUMER]
-    grant_id = granted(cluster, "illnesses")
-    restart(cluster, consumer, "acknowledge")
-    with pytest.raises(httpx2.HTTPError):
-        asked(consumer, grant_id, timeout_ms=20_000)
-    died(consumer)
-    seen(cluster["health"], grant_id, exchanges=1, acknowledged=0, voided=1)
-    restart(cluster, consumer)
-    assert read(consumer, grant_id) == ROWS
-    seen(cluster["health"], grant_id, exchanges=2, acknowledged=1, voided=1)
-    first, second = exchanges(cluster, grant_id)
-    assert (first["ended"], first["key_ms"], second["ended"]) == ("voided", None, "complete")
-    assert gaps(cluster, grant_id) == []
-
-
-@pytest.mark.parametrize("dataset", OFFERS)
 def test_a_retry_at_a_killed_consumer_gets_the_answer_under_the_first_receipt(
-    cluster: Cluster, dataset: str
+    cluster: Cluster,
 ) -> None:
     """Killed with the answer in its hands, and again once the app has it."""
     consumer = cluster[CONSUMER]
-    grant_id = granted(cluster, dataset)
+    grant_id = granted(cluster, "flats")
     restart(cluster, consumer, "acknowledge")
     with pytest.raises(httpx2.HTTPError):
-        asked(consumer, grant_id, timeout_ms=20_000, key=dataset)
+        asked(consumer, grant_id, timeout_ms=20_000, key="retried")
     died(consumer)
     restart(cluster, consumer)
-    first = asked(consumer, grant_id, timeout_ms=20_000, key=dataset)
+    first = asked(consumer, grant_id, timeout_ms=20_000, key="retried")
     assert first.status_code == 200 and len(first.json()["rows"]) == ROWS, first.text[:500]
     consumer.kill()
     restart(cluster, consumer)
-    assert asked(consumer, grant_id, timeout_ms=20_000, key=dataset).json() == first.json()
+    assert asked(consumer, grant_id, timeout_ms=20_000, key="retried").json() == first.json()
     seen(cluster["health"], grant_id, exchanges=1, acknowledged=1, voided=0)
     [only] = exchanges(cluster, grant_id)
     assert (only["exchange_id"], only["ended"]) == (first.json()["exchange_id"], "complete")
     cluster[PROVIDER].client("steward").post(f"/v1/grants/{grant_id}/revoke", {"reason": "over"})
-    refused = asked(consumer, grant_id, timeout_ms=20_000, key=dataset)
+    refused = asked(consumer, grant_id, timeout_ms=20_000, key="retried")
     assert (refused.status_code, refused.json()["code"]) == (403, "grant-revoked")
 
 

@@ -32,11 +32,9 @@ from ledger.state_tree import StateProof
 from node.exchange.showing import SHOWN, TOLD_ANSWER, TOLD_WANTED, Told, ToldWanted
 from node.exchange.spool import (
     ANSWER,
-    KEY_WANTED,
     RELEASE_HEAD,
     RESUME,
     Answer,
-    KeyWanted,
     ReleaseHead,
     Resume,
 )
@@ -101,7 +99,6 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
     "answer": (ANSWER.decode, encode(Answer(("a",), (("x",), (1,), (None,))))),
     "release": (RELEASE_HEAD.decode, encode(ReleaseHead(ZERO, b"i", ZERO, (ZERO,), None))),
     "resumption": (RESUME.decode, encode(Resume(ZERO, 1))),
-    "wish for a key": (KEY_WANTED.decode, encode(KeyWanted(ZERO, ZERO))),
     "peer message": (PEER_MESSAGE.decode, encode(Forward((RECORD.to_bytes(),)))),
     "append": (
         PEER_MESSAGE.decode,

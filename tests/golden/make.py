@@ -54,7 +54,7 @@ from ledger.records import Record  # noqa: E402
 
 TITLES = {"health": "Health Commission", "housing": "Housing Bureau"}
 DATASETS = {"patients": "personal", "diagnoses": "sensitive"}
-"""Classification by name. Exchanges of sensitive data are sealed."""
+"""Classification by name."""
 
 PURPOSE = "dpv:RequestedServiceProvision"
 CASE = "A-17"

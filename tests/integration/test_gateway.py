@@ -304,7 +304,6 @@ def test_a_receipt_that_is_certified_only_after_a_restart_is_void(tmp_path: Path
             size_bytes=1,
             subjects=0,
             subjects_root=NO_SUBJECTS,
-            key_commitment=None,
         )
         height = pair.provider.node.events.height
         provider._unfinished = {receipt.exchange_id: Unfinished(pair.grant_id, height)}

@@ -7,11 +7,14 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import httpx2
 import pytest
+from concordat_client import Answer as ClientAnswer
+from concordat_client import AsyncClient, ProofRefused
 from test_gateway import PURPOSE, Pair, run
 
 from contracts.grants import grant
@@ -201,6 +204,7 @@ def test_many_exchanges_are_in_flight_and_one_more_is_refused(
 
 MEMORY = """
 import asyncio, sys
+from dataclasses import replace
 from pathlib import Path
 sys.path.insert(0, "tests/integration")
 from test_gateway import Pair, run
@@ -250,3 +254,70 @@ def test_a_large_result_takes_no_more_memory_than_a_few_chunks(tmp_path: Path) -
     _, found, size, grown = lines[0].split()
     assert int(found) == rows and int(size) > rows * name_bytes
     assert int(grown) < 36 * 1024 * 1024, f"{grown} bytes more in use"
+
+
+def test_an_app_compares_many_pages_of_rows_with_the_receipt(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.http.exchanges.PAGE_CHUNKS", 3)
+
+    async def read(client: AsyncClient, answer: ClientAnswer) -> int:
+        return len([row async for row in client.rows(answer)])
+
+    async def scene(pair: Pair) -> None:
+        service = pair.consumer
+        expires_at_ms = service.node.clock.now_ms() + LONG_MS
+        secret = service.tokens.add(name="app", role="app", expires_at_ms=expires_at_ms)
+        genesis = tmp_path / "genesis.json"
+        genesis.write_bytes(service.node.genesis.to_json())
+        transport = httpx2.ASGITransport(app=make_app(service))
+        http = httpx2.AsyncClient(transport=transport, timeout=60)
+        async with AsyncClient("http://node", secret, genesis=genesis, http=http) as client:
+            for changed in (False, True):
+                answer = await client.exchange(
+                    pair.grant_id.hex(), purpose=PURPOSE, case="all", query={"all": True}
+                )
+                assert answer.next and answer.receipt
+                if changed:
+                    with pytest.raises(ProofRefused, match="the rows are not those"):
+                        await read(client, replace(answer, rows=answer.rows[::-1]))
+                else:
+                    assert await read(client, answer) > 700
+
+    def prepare(folder: Path) -> None:
+        fill(folder, rows=700, name_bytes=2_000)
+
+    run(tmp_path, scene, prepare=prepare, window_ms=LONG_MS)
+
+
+def test_the_last_page_of_rows_can_be_read_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.http.exchanges.PAGE_CHUNKS", 3)
+
+    async def scene(pair: Pair) -> None:
+        service = pair.consumer
+        expires_at_ms = service.node.clock.now_ms() + LONG_MS
+        secret = service.tokens.add(name="app", role="app", expires_at_ms=expires_at_ms)
+        wanted = {"grant_id": pair.grant_id.hex(), "purpose": PURPOSE, "case": "A"}
+        async with httpx2.AsyncClient(
+            transport=httpx2.ASGITransport(app=make_app(service)),
+            base_url="http://node",
+            headers={"Authorization": f"Bearer {secret}"},
+            timeout=60,
+        ) as client:
+            answer = await client.post("/v1/exchanges", json=wanted | {"query": {"all": True}})
+            path = f"/v1/exchanges/{answer.json()['exchange_id']}/rows"
+            while (start := answer.json()["next"]) is not None:
+                answer = await client.get(path, params={"start": start})
+                last = {"start": start}
+            assert answer.json()["rows"]
+            again = await client.get(path, params=last)
+            assert again.json() == answer.json()
+            wrong = await client.get(path, params={"start": 700})
+            assert "`start` is `next` of the page before" in wrong.json()["detail"]
+
+    def prepare(folder: Path) -> None:
+        fill(folder, rows=700, name_bytes=2_000)
+
+    run(tmp_path, scene, prepare=prepare, window_ms=LONG_MS)

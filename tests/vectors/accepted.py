@@ -30,7 +30,7 @@ from vectors.sample import (
 
 from contracts.exchanges import Role, commitment, subjects_root
 from contracts.subjects import subject_tag, tag_proof
-from ledger import sealing, statements, store_keys
+from ledger import statements, store_keys
 from ledger.attachments import items_root
 from ledger.blocks import Entry, block_hash
 from ledger.checkpoints import cosignature_message, cosigner_name, origin
@@ -386,43 +386,6 @@ def commitment_vectors() -> Iterator[Vector]:
     )
 
 
-WRAPPED = bytes.fromhex(
-    "d049c9569f97a4f842840a7a32c8644cb313c07d927615098d4dc9a29c7c67683bf2dfef49625bad"
-    "5b646fea1c8117471b772098fa80cec783454238eee5d7672e2d1f662f1780269dd6ce90bafa757f"
-)
-"""The content key of `sealing_vectors`, wrapped once: HPKE draws a key of its own each time."""
-
-
-def sealing_vectors() -> Iterator[Vector]:
-    """Two chunks sealed under one content key, and that key wrapped."""
-    named = {name: sha256(name[:-3].encode()).digest() for name in ("ledger_id", "exchange_id")}
-    content_key = sha256(b"content key").digest()
-    seal = sealing.seal_of(content_key, **named)
-    for number, chunk, last in ((0, b"the first chunk", False), (1, b"the last", True)):
-        yield vector(
-            f"sealed-chunk/{number}",
-            "sealed chunk",
-            "A chunk as it is spooled and, of sealed exchanges, sent.",
-            seal.seal(chunk, number=number, last=last),
-            **named,
-            content_key=content_key,
-            key=seal.key,
-            commitment=seal.commitment,
-            number=number,
-            last=last,
-            chunk=chunk,
-        )
-    yield vector(
-        "wrapped-key/consumer",
-        "wrapped key",
-        "The content key for whoever has the private key (HPKE, RFC 9180).",
-        WRAPPED,
-        **named,
-        private_key=sha256(b"consumer").digest(),
-        content_key=content_key,
-    )
-
-
 def store_vectors() -> Iterator[Vector]:
     """One key of each kind, in the order of their prefixes."""
     digest, page = bytes(range(32)), b"\x02\xab"
@@ -462,7 +425,6 @@ def accepted_vectors() -> Iterator[Vector]:
     yield from state_vectors()
     yield from statement_vectors()
     yield from commitment_vectors()
-    yield from sealing_vectors()
     yield from store_vectors()
     yield from governance_vectors()
     yield from evidence_vectors()

@@ -10,7 +10,7 @@ from contracts.adoption import DocumentPublish
 from contracts.calendars import Calendar, parse_calendar
 from contracts.catalog import DatasetOffer
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
-from contracts.exchanges import ExchangeRequest, Key, Receipt, ReceiptLine, Receipts
+from contracts.exchanges import ExchangeRequest, Receipt, ReceiptLine, Receipts
 from contracts.grants import (
     GrantAmend,
     GrantApprove,
@@ -122,14 +122,8 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
         SubjectUses(_ID, EMPTY_LIST.append([use_of(_OTHER, 0), use_of(_OTHER, 9)])),
     ),
     ("receipts", "Two exchanges under one grant.", Receipts((_LINE,))),
-    ("receipt", "One exchange.", Receipt(_ID, _OTHER, _ID, _OTHER, 3, 400, 2, _ID, None, _OTHER)),
+    ("receipt", "One exchange.", Receipt(_ID, _OTHER, _ID, _OTHER, 3, 400, 2, _ID, _OTHER)),
     ("bulk receipt", "One elsewhere.", Receipt(_ID, _OTHER, _ID, _OTHER, 3, 400, 2, _ID)),
-    (
-        "sealed receipt",
-        "One sealed exchange.",
-        Receipt(_ID, _OTHER, _ID, _OTHER, 3, 400, 2, _ID, _OTHER, _ID),
-    ),
-    ("key", "Its key.", Key(_ID, _OTHER, bytes(80))),
     (
         "exchange request",
         "What a consumer's node sends to the provider's.",

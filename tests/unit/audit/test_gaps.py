@@ -67,7 +67,7 @@ class Book:
     def record(self, by: str, kind: str, body: object, items: tuple[bytes, ...]) -> Record:
         return self.consortium.record(by, kind, body, items=items, created_ms=START_MS + 9_000)
 
-    def receipt(self, value: int, *, sealed: bool = False) -> forms.Receipt:
+    def receipt(self, value: int) -> forms.Receipt:
         return forms.Receipt(
             exchange_id=number(value),
             request=number(value, "request"),
@@ -77,7 +77,6 @@ class Book:
             size_bytes=30,
             subjects=0,
             subjects_root=bytes(32),
-            key_commitment=number(value, "key") if sealed else None,
         )
 
     def provide(
@@ -86,13 +85,12 @@ class Book:
         *,
         rows: int | None = None,
         items: tuple[bytes, ...] = (),
-        sealed: bool = False,
     ) -> None:
         """A batch of receipts in a block; rows: what the line says, if not the truth."""
-        items = items or tuple(encode(self.receipt(value, sealed=sealed)) for value in values)
+        items = items or tuple(encode(self.receipt(value)) for value in values)
         said = 2 * len(items) if rows is None else rows
         counts = (len(items), said, 30 * len(items))
-        line = forms.ReceiptLine(self.grant, *RIGHT, *counts, items_root(items), sealed, 1)
+        line = forms.ReceiptLine(self.grant, *RIGHT, *counts, items_root(items), 1)
         record = self.record("health", "exchange.receipts", forms.Receipts((line,)), items)
         self.branch.block(record)
         self.receipts = dict.fromkeys(values, record) | self.receipts
@@ -113,12 +111,6 @@ class Book:
         line = forms.Line(self.grant, len(items), items_root(items))
         body = forms.Acknowledgements((line,))
         self.branch.block(self.record("housing", "exchange.acknowledgements", body, tuple(items)))
-
-    def hand_over(self, values: Sequence[int]) -> None:
-        """A batch of keys."""
-        items = tuple(encode(forms.Key(number(value), bytes(32), bytes(80))) for value in values)
-        line = forms.Line(self.grant, len(items), items_root(items))
-        self.branch.block(self.record("health", "exchange.keys", forms.Keys((line,)), items))
 
     def void(self, values: Sequence[int], delivered_bytes: int = 0) -> None:
         items = tuple(
@@ -227,32 +219,11 @@ def test_each_other_gap_is_found_by_its_code() -> None:
     )
 
 
-def test_sealed_exchanges_that_end_half_way_are_gaps() -> None:
-    book = Book()
-    book.provide([1, 2, 3, 4], sealed=True)
-    book.provide([5])
-    book.acknowledge([1, 2, 3, 5])
-    book.hand_over([1, 9])
-    book.hand_over([4])
-    book.void([3])
-    assert sorted(named(book.later())) == sorted(
-        [
-            ("key-missing", number(2)),
-            ("key-withheld", number(3)),
-            ("key-without-acknowledgement", number(4)),
-            ("unacknowledged", number(4)),
-            ("key-without-receipt", number(9)),
-        ]
-    )
-
-
 def test_every_code_is_provoked_by_some_test() -> None:
     provoked = {"unacknowledged", "without-receipt", "other-request", "other-response"}
     provoked |= {"receipted-twice", "other-receipt", "acknowledged-twice", "other-counts"}
     provoked |= {"voided-and-acknowledged", "void-without-receipt", "wrong-item", "outside-hours"}
-    provoked |= {"voided-twice", "key-missing", "key-withheld"}
-    provoked |= {"key-without-acknowledgement", "key-without-receipt"}
-    provoked |= {"too-many-subjects", "subjects-unsaid"}
+    provoked |= {"voided-twice", "too-many-subjects", "subjects-unsaid"}
     assert set(GAPS) == provoked
 
 
@@ -428,7 +399,7 @@ def test_receipts_outside_the_hours_of_their_version_are_named() -> None:
     for version, value in ((2, 2), (1, 3)):
         items = (encode(book.receipt(value)),)
         right = (version, *RIGHT[1:])
-        line = forms.ReceiptLine(book.grant, *right, 1, 2, 30, items_root(items), False, 1)
+        line = forms.ReceiptLine(book.grant, *right, 1, 2, 30, items_root(items), 1)
         record = book.record("health", "exchange.receipts", forms.Receipts((line,)), items)
         force(world, record, time_ms=night_ms)
     found = reconcile(book.branch, grace_ms=10 * HOUR_MS)
@@ -444,7 +415,7 @@ def test_no_hours_bind_the_receipts_of_data_that_is_carried_elsewhere() -> None:
     asked = book.record(
         "housing", "grant.request", asked_for(Hours(0, 1, "+00:00"), rows_max=9), ()
     )
-    line = forms.ReceiptLine(asked.record_id, *RIGHT, 1, 2, 30, bytes(32), False, 0)
+    line = forms.ReceiptLine(asked.record_id, *RIGHT, 1, 2, 30, bytes(32), 0)
     grants.learn(asked)
     assert grants.limits(line).hours is not None
     grants.learn(book.record("health", "dataset.publish", offer, ()))

@@ -79,7 +79,7 @@ def test_each_question_is_answered(world: World, tables: Tables) -> None:
         "exchange.acknowledgements",
     ]
     exchanges = answers(tables, "exchanges", grant=world.used.hex())
-    assert [(row["sealed"], row["ended"]) for row in exchanges] == [(False, "complete")] * 10
+    assert [row["ended"] for row in exchanges] == ["complete"] * 10
     done = answers(tables, "activity", department="housing")
     assert [row["kind"] for row in done] == [
         "dataset.publish",

@@ -80,7 +80,7 @@ class Provider:
         items = (encode(receipt),)
         counts = (1, receipt.rows, receipt.size_bytes)
         right = (version, *RIGHT[1:])
-        line = forms.ReceiptLine(self.book.grant, *right, *counts, items_root(items), False, epoch)
+        line = forms.ReceiptLine(self.book.grant, *right, *counts, items_root(items), epoch)
         record = self.book.record("health", "exchange.receipts", forms.Receipts((line,)), items)
         self.book.branch.block(record)
         self.shown[value] = Opening(

@@ -70,10 +70,6 @@ def golden_ledger(stage: Council | None = None) -> Council:
     stage.accept(stage.decide(STRANGER, "withdraw", second.record_id))
     stage.accept(stage.reply(PROVIDER, "refuse", stage.requested()))
     _lives(stage)
-    sealed = stage.sealed()
-    stage.accept(stage.receipts(grant_id=sealed, sealed=True))
-    stage.accept(stage.acknowledgements(grant_id=sealed))
-    stage.accept(stage.keys(grant_id=sealed))
     withdrawal = DatasetWithdraw(wanted().dataset, "superseded")
     stage.accept(stage.sign(PROVIDER, "dataset.withdraw", withdrawal))
     until_ms = stage.time_ms - stage.time_ms % DAY_MS

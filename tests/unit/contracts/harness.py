@@ -23,8 +23,6 @@ from contracts.exchanges import (
     Denial,
     Denials,
     Item,
-    Key,
-    Keys,
     Line,
     Receipt,
     ReceiptLine,
@@ -50,7 +48,6 @@ from ledger.attachments import items_root
 from ledger.blocks import Entry, Step, block_hash, parse_block_header
 from ledger.codec import encode
 from ledger.records import Record
-from ledger.sealing import WRAPPED_BYTES
 from ledger.signatures import verify
 from ledger.state_tree import StateTree
 from ledger.statements import entry_hash
@@ -196,8 +193,7 @@ class Ledger:
             assert not limits.exchanges_max or used.exchanges <= limits.exchanges_max
             assert not limits.rows_max or used.rows <= limits.rows_max
             assert not limits.size_bytes_max or used.size_bytes <= limits.size_bytes_max
-            assert max(known.acknowledged, known.voided, known.sealed) <= known.exchanges
-            assert known.opened <= min(known.sealed, known.acknowledged)
+            assert max(known.acknowledged, known.voided) <= known.exchanges
 
     def grants(self) -> list[Grant]:
         """Every grant, by id."""
@@ -323,9 +319,9 @@ def receipt_lines(
 ) -> tuple[ReceiptLine, ...]:
     """One line for each grant, with the rows and bytes that its receipts add up to.
 
-    right: version, purpose, legal_basis, sealed or subjects_epoch, if not those of `wanted`.
+    right: version, purpose, legal_basis or subjects_epoch, if not those of `wanted`.
     """
-    handling = (right.pop("sealed", False), right.pop("subjects_epoch", 1))
+    subjects_epoch = right.pop("subjects_epoch", 1)
     stated = {"version": 1, "purpose": PURPOSE, "legal_basis": LEGAL_BASIS} | right
     return tuple(
         ReceiptLine(
@@ -335,7 +331,7 @@ def receipt_lines(
             sum(item.rows for item in batches[line.grant_id]),
             sum(item.size_bytes for item in batches[line.grant_id]),
             line.items_root,
-            *handling,
+            subjects_epoch,
         )
         for line in lines_of(batches)
     )
@@ -437,19 +433,7 @@ class Stage(Ledger):
         body = Acknowledgements(lines_of(batches))
         return self.sign(department, "exchange.acknowledgements", body, items=items_of(batches))
 
-    def keys(
-        self, count: int = 1, *, grant_id: bytes | None = None, department: str = PROVIDER
-    ) -> Record:
-        """The keys of `count` sealed exchanges."""
-        batches = {
-            grant_id or self.grant_id: [
-                Key(token(place), token("record"), bytes(WRAPPED_BYTES)) for place in range(count)
-            ]
-        }
-        body = Keys(lines_of(batches))
-        return self.sign(department, "exchange.keys", body, items=items_of(batches))
-
-    def sealed(self, **more: Any) -> bytes:
+    def sensitive(self, **more: Any) -> bytes:
         """Appends a sensitive dataset and an approved grant on it; the grant's id."""
         body = DatasetOffer("illnesses", "sensitive", "conditional", authoritative=True, **more)
         self.accept(self.sign(PROVIDER, "dataset.publish", body, document=description()))

@@ -27,8 +27,6 @@ from contracts.exchanges import (
     Denial,
     Denials,
     Item,
-    Key,
-    Keys,
     Receipts,
     Void,
     Voids,
@@ -48,7 +46,6 @@ from contracts.limits import Hours, Limits, Rate
 from contracts.subjects import SubjectsKey
 from ledger.codec import encode
 from ledger.records import Record
-from ledger.sealing import WRAPPED_BYTES
 
 DEPARTMENTS, DATASETS = 46, 60
 FIELDS = ("district", "insured", "person")
@@ -399,8 +396,6 @@ class City:
             wrong = {"version": 9, "purpose": PURPOSES[0], "legal_basis": LEGAL_BASES[2]}
             word = self.chance.choice(sorted(wrong))
             stated[word] = wrong[word]
-        data = self.oracle.data[right.request.provider, right.request.dataset]
-        stated["sealed"] = data.sealed if self.chance.random() < 0.97 else not data.sealed
         stated["subjects_epoch"] = right.epoch + self._begin_epoch(grant_id, right)
         lines = receipt_lines({grant_id: made}, **stated)
         items = tuple(encode(each) for each in made)
@@ -423,11 +418,9 @@ class City:
         if chosen is None:
             return
         grant_id, right = chosen
-        kind = self.chance.choices(("acknowledgements", "keys", "voids"), (6, 5, 1))[0]
+        kind = self.chance.choices(("acknowledgements", "voids"), (6, 1))[0]
         left = right.total[0] - right.acknowledged
-        if kind == "keys":
-            left = min(right.sealed, right.acknowledged) - right.opened
-        elif kind == "voids":
+        if kind == "voids":
             left = right.total[0] - right.voided
         if left <= 0 and self.chance.random() < 0.8:
             return
@@ -438,12 +431,10 @@ class City:
             name = token("half", self.numbers)
             if kind == "acknowledgements":
                 made.append(Acknowledgement(name, name, name, name))
-            elif kind == "keys":
-                made.append(Key(name, name, bytes(WRAPPED_BYTES)))
             else:
                 made.append(Void(name, name, 0, "the line broke"))
         by = right.consumer if kind == "acknowledgements" else right.request.provider
-        form = {"acknowledgements": Acknowledgements, "keys": Keys, "voids": Voids}[kind]
+        form = {"acknowledgements": Acknowledgements, "voids": Voids}[kind]
         self._send_items(by, f"exchange.{kind}", form, grant_id, made)
 
     def _deny(self) -> None:
@@ -501,12 +492,12 @@ class City:
             assert known is not None
             total = [known.total.exchanges, known.total.rows, known.total.size_bytes]
             is_late = overdue(self.ledger.state, known, time_ms=now)
-            halves = [right.acknowledged, right.sealed, right.opened, right.voided, right.denied]
+            halves = [right.acknowledged, right.voided, right.denied]
             suspended_by = tuple(right.suspended_by) if right.status == "suspended" else ()
             late = self.oracle.is_overdue(right, now)
             mine = (right.status, suspended_by, right.version, right.total, late)
             theirs = (known.status, known.suspended_by, known.version, total, is_late)
-            counted = [known.acknowledged, known.sealed, known.opened, known.voided, known.denied]
+            counted = [known.acknowledged, known.voided, known.denied]
             if (theirs, counted) != (mine, halves):
                 self.differences.append(f"{grant_id.hex()[:8]}: {theirs}, the oracle says {mine}")
         assert len(self.oracle.rights) == len(self.ledger.grants())

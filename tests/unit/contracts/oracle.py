@@ -36,7 +36,6 @@ class Data:
     sharing: str
     approvers: set[str]
     origins: list[bytes]
-    sealed: bool
     carried: str
     classification: str
     withdrawn: bool = False
@@ -78,8 +77,6 @@ class Right:
     before: list[int] = field(default_factory=lambda: [0, 0, 0])
     windows: dict[tuple[int, int], int] = field(default_factory=dict)
     acknowledged: int = 0
-    sealed: int = 0
-    opened: int = 0
     voided: int = 0
     denied: int = 0
     epoch: int = 0
@@ -192,14 +189,12 @@ class Oracle:
             names, subject = fields
             approvers = set(body.co_approvers)
             origins = list(body.derived_from)
-            secret = body.classification == "sensitive" or body.sharing == "closed"
             self.data[by, body.name] = Data(
                 fields=set(names),
                 subject=subject,
                 sharing=body.sharing,
                 approvers=approvers,
                 origins=origins,
-                sealed=secret and body.carried == "nodes",
                 carried=body.carried,
                 classification=body.classification,
             )
@@ -579,10 +574,6 @@ class Oracle:
             codes |= self._stops(right, time_ms) - ({"outside-hours"} if elsewhere else set())
             if by != asked.provider:
                 codes.add("not-the-provider")
-            if data.sealed and not line.sealed:
-                codes.add("seal-required")
-            if elsewhere and line.sealed:
-                codes.add("carried-elsewhere")
             if line.subjects_epoch != right.epoch:
                 codes.add("other-epoch")
             elif not right.epoch and data.subject is not None and data.carried == "nodes":
@@ -615,7 +606,6 @@ class Oracle:
                 right = self.rights[line.grant_id]
                 more = (line.count, line.rows, line.size_bytes)
                 right.total = [a + b for a, b in zip(right.total, more, strict=True)]
-                right.sealed += line.count if line.sealed else 0
                 rate = right.request.limits.rate
                 if rate is not None:
                     window = (rate.window_ms, time_ms // rate.window_ms)
@@ -663,18 +653,6 @@ class Oracle:
         if by == right.request.provider:
             right.denied += line.count
         return set()
-
-    def _exchange_keys(self, by: str, body: Any, time_ms: int) -> set[str]:
-        [line] = body.lines
-        right = self.rights[line.grant_id]
-        codes = set(self._stops(right, time_ms))
-        if by != right.request.provider:
-            codes.add("not-the-provider")
-        if right.opened + line.count > min(right.sealed, right.acknowledged):
-            codes.add("not-acknowledged")
-        if not codes:
-            right.opened += line.count
-        return codes
 
     # Clocks.
 

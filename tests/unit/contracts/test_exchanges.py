@@ -8,10 +8,8 @@ from harness import (
     PURPOSE,
     STRANGER,
     Stage,
-    description,
     items_of,
     lines_of,
-    offer,
     receipt,
     receipt_lines,
     token,
@@ -196,28 +194,11 @@ def test_no_receipt_makes_its_grant_unreadable(field: str) -> None:
     stage.verify()
 
 
-def test_the_key_of_sealed_content_follows_its_acknowledgement(stage: Stage) -> None:
-    grant_id = stage.sealed()
-    stage.accept(stage.receipts(2, grant_id=grant_id, sealed=True))
-    stage.accept(stage.acknowledgements(2, grant_id=grant_id))
-    stage.accept(stage.keys(1, grant_id=grant_id))
-    known = stage.grant(grant_id)
-    assert (known.exchanges, known.sealed, known.acknowledged, known.opened) == (2, 2, 2, 1)
-    assert stage.codes(stage.keys(2, grant_id=grant_id)) == ["not-acknowledged"]
-
-
-def test_a_dataset_that_is_closed_later_lets_only_sealed_content_through(stage: Stage) -> None:
-    change = offer(sharing="closed")
-    stage.accept(stage.sign(PROVIDER, "dataset.change", change, document=description()))
-    assert stage.codes(stage.receipts(), stage.receipts(sealed=True)) == ["seal-required"]
-    assert stage.grant().sealed == 1
-
-
-def test_a_sensitive_dataset_that_its_publisher_carries_itself_has_plain_receipts(
+def test_a_sensitive_dataset_that_its_publisher_carries_itself_has_receipts(
     stage: Stage,
 ) -> None:
-    grant_id = stage.sealed(carried="elsewhere")
+    grant_id = stage.sensitive(carried="elsewhere")
     stage.accept(stage.receipts(2, grant_id=grant_id))
     stage.accept(stage.acknowledgements(2, grant_id=grant_id))
     known = stage.grant(grant_id)
-    assert (known.exchanges, known.sealed, known.acknowledged) == (2, 0, 2)
+    assert (known.exchanges, known.acknowledged) == (2, 2)

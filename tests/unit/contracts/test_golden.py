@@ -11,10 +11,10 @@ from golden import ends, golden_ledger
 from contracts.registry import CONTRACTS
 from ledger.records import parse_leaf
 
-HEIGHT, TREE_SIZE = 83, 181
-TREE_ROOT = "22fd09ad6840f960d6b3b52e2992dcff675d513158cf16328fdae594c673b559"
-STATE_ROOT = "0e2d3568a479297d947eb4589b4b2592517367224f01dff1198597185cca6000"
-BLOCK_HASH = "56654728b091803281b1255b59f0bb52bbceb7f894bf78aee61b33c202cef9a8"
+HEIGHT, TREE_SIZE = 77, 168
+TREE_ROOT = "f36b5bb6b92bf2365f6693a58e5cb2f4dc198c2750d481be941cb92f2b403805"
+STATE_ROOT = "2ab13d9063e0d704651de3e2c18c62d41da2a1ef78a55c9aec45996fe005f87a"
+BLOCK_HASH = "abf7b8550f86c30061cc4e927165b7399899de35a1164039d6f31581a721f8c4"
 
 
 def test_the_golden_ledger_ends_where_it_always_has() -> None:

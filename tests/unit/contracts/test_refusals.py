@@ -33,6 +33,7 @@ from ledger.codec import Decoder
 from ledger.records import Record
 
 PROVIDER_SIDE = (
+    "carried-elsewhere",
     "not-granted-field",
     "subjects-not-named",
     "subjects-exhausted",
@@ -146,7 +147,7 @@ def test_every_code_of_the_table_has_a_test() -> None:
     by_contracts = {code for code, _ in ALL_CASES}
     assert by_contracts.isdisjoint(PROVIDER_SIDE)
     assert by_contracts | set(PROVIDER_SIDE) == set(REFUSALS)
-    assert tuple(REFUSALS)[-4:] == PROVIDER_SIDE
+    assert tuple(REFUSALS)[-5:] == PROVIDER_SIDE
 
 
 def test_every_code_says_what_it_means_and_what_to_do() -> None:

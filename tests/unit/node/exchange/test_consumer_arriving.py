@@ -30,8 +30,8 @@ def test_an_answer_without_room_ends_its_call_at_once(tmp_path: Path) -> None:
 
     async def scene() -> None:
         spool = Spool(tmp_path, bytes_max=1)
-        result = spool.begin(ledger_id=bytes(32), exchange_id=bytes(32), owner=("app", "provider"))
-        arriving, chunks = Arriving(result, sealed=False), call()
+        result = spool.begin(owner=("app", "provider"))
+        arriving, chunks = Arriving(result), call()
         arriving.until_s = inf
         with pytest.raises(SpoolFull):
             await arriving.take(chunks)

@@ -35,7 +35,7 @@ def test_an_answer_that_gives_way_while_it_is_written_leaves_nothing(
         spool = Spool(tmp_path, bytes_max=2**30)
 
         async def exchange(name: bytes) -> None:
-            result = spool.begin(ledger_id=bytes(32), exchange_id=name, owner=("app",))
+            result = spool.begin(owner=("app",))
             for _ in range(CHUNKS):
                 result.add(os.urandom(250_000))
             result.finish()
@@ -64,9 +64,7 @@ def test_a_small_answer_of_several_chunks_is_kept_whole(tmp_path: Path) -> None:
     async def scene() -> None:
         kept = retries.Retained(tmp_path / "retained", identity, Alarms(), now_ms)
         name, chunks = bytes(32), [b"one", b"two"]
-        result = Spool(tmp_path, bytes_max=2**20).begin(
-            ledger_id=bytes(32), exchange_id=name, owner=("app",)
-        )
+        result = Spool(tmp_path, bytes_max=2**20).begin(owner=("app",))
         for chunk in chunks:
             result.add(chunk)
         result.finish()
@@ -99,4 +97,4 @@ def attempt(exchange_id: bytes) -> Attempt:
         created_ms=now_ms(),
         repeatable=True,
     )
-    return Attempt(asked, digest, digest, None, 0)
+    return Attempt(asked, digest, digest, 0)

@@ -46,10 +46,8 @@ def test_an_app_gets_half_whatever_number_of_providers_it_asks(tmp_path: Path) -
 def test_a_spare_result_is_kept_until_others_need_its_room(tmp_path: Path) -> None:
     spool = Spool(tmp_path, bytes_max=900)
     results = []
-    for number in range(3):
-        results.append(
-            spool.begin(ledger_id=bytes(32), exchange_id=bytes([number]) * 32, owner=("app", "p"))
-        )
+    for _ in range(3):
+        results.append(spool.begin(owner=("app", "p")))
         results[-1].add(b"x" * 100)
         results[-1].finish()
     with pytest.raises(SpoolFull):
@@ -65,9 +63,7 @@ def test_a_spare_result_is_kept_until_others_need_its_room(tmp_path: Path) -> No
 
 def test_two_threads_that_discard_a_result_give_its_bytes_back_once(tmp_path: Path) -> None:
     spool = Spool(tmp_path, bytes_max=900)
-    first, other = (
-        spool.begin(ledger_id=bytes(32), exchange_id=bytes(32), owner=("app",)) for _ in range(2)
-    )
+    first, other = (spool.begin(owner=("app",)) for _ in range(2))
     for result in (first, other):
         result.add(b"x" * 100)
         result.finish()

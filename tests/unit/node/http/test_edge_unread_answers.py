@@ -120,7 +120,6 @@ def result(rows: int) -> ExchangeResult:
         leaf_index=1,
         response_blinding="0" * 64,
         request_blinding="0" * 64,
-        content_key=None,
     )
 
 
@@ -189,7 +188,7 @@ class Exchanged:
         return self._received()
 
     def _received(self) -> Received:
-        found = self._spool.begin(ledger_id=bytes(32), exchange_id=bytes(32), owner=("app",))
+        found = self._spool.begin(owner=("app",))
         for chunk in chunks_of(["name"], [("x" * 1_000,)] * 200):
             found.add(chunk)
         found.finish()
