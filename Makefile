@@ -35,7 +35,7 @@ ifeq ($(shell [ -x $(BIN)/python ] && grep -F "$$(pwd -P)/$(VENV)" $(VENV)/pyven
 endif
 
 demo: $(STAMP) ## Five departments share data under grants and an auditor checks them (KEEP=1 leaves them running)
-	@$(BIN)/concordat demo $(if $(KEEP),--keep)
+	@PYTHONPATH=examples $(BIN)/python -m demo $(if $(KEEP),--keep)
 
 city: $(STAMP) ## A city of made-up people lives its days until Ctrl-C (PEOPLE=3000, DEPARTMENTS=12, MINUTES=10 a day)
 	@PYTHONPATH=examples $(BIN)/python -m city.town $(if $(PEOPLE),--people $(PEOPLE)) $(if $(DEPARTMENTS),--departments $(DEPARTMENTS)) $(if $(MINUTES),--minutes $(MINUTES))
@@ -91,13 +91,13 @@ $(PEERS): $(STAMP) tests/bench/requirements.txt
 	then touch $(PEERS); else echo "the bench goes on without what could not be installed"; fi
 
 bench: $(PEERS) ## Speed on real nodes, with ratios to the limit (QUICK=1, WORKLOAD=b, JSON=file, PROFILE=folder, FLAMES=folder)
-	PYTHONPATH=tests $(BIN)/python -m bench $(if $(QUICK),--quick) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(if $(JSON),--json $(JSON)) $(if $(PROFILE),--profile $(PROFILE)) $(if $(FLAMES),--flames $(FLAMES))
+	PYTHONPATH=tests:examples $(BIN)/python -m bench $(if $(QUICK),--quick) $(if $(WORKLOAD),--workload $(WORKLOAD)) $(if $(JSON),--json $(JSON)) $(if $(PROFILE),--profile $(PROFILE)) $(if $(FLAMES),--flames $(FLAMES))
 
 leader-loss: $(STAMP) ## How long nobody can write after kill -9 of the leader (KILLS=50); etcd beside it, if there
-	PYTHONPATH=tests $(BIN)/python -m bench.leader_loss --kills $(or $(KILLS),50)
+	PYTHONPATH=tests:examples $(BIN)/python -m bench.leader_loss --kills $(or $(KILLS),50)
 
 docs: $(STAMP) ## Write the parts of the documents that the code knows
-	PYTHONPATH=tests $(BIN)/python -m documents
+	PYTHONPATH=tests:examples $(BIN)/python -m documents
 
 pictures: $(STAMP) ## Take the pictures in docs/pictures anew, from a city that runs
 	PYTHONPATH=tests:client:examples $(BIN)/python -m browser.pictures

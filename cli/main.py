@@ -91,16 +91,3 @@ def audit() -> None:
 )
 def consortium() -> None:
     """Found a consortium, and decide together about it."""
-
-
-@main.command()
-@click.option("--keep", is_flag=True, help="Leave the cluster running and print how to use it.")
-def demo(keep: bool) -> None:
-    """Five departments share data under grants, and an auditor who trusts nobody proves it.
-
-    \b
-    concordat demo --keep
-    """
-    from cli.demo.story import run_demo
-
-    sys.exit(run_demo(keep=keep))

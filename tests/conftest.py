@@ -8,9 +8,8 @@ from collections.abc import Generator
 from pathlib import Path
 
 import pytest
+from demo import cluster
 from hypothesis import HealthCheck, settings
-
-from cli.demo import cluster
 
 PROJECT = Path(__file__).resolve().parent.parent
 

@@ -10,9 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from demo.cluster import free_ports
 from machine import needs_package, needs_root, needs_tool, unable
-
-from cli.demo.cluster import free_ports
 
 STARTED_S = 60
 

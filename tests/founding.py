@@ -13,8 +13,8 @@ from pathlib import Path
 from shutil import copy
 
 import msgspec
+from demo.cluster import Cluster
 
-from cli.demo.cluster import Cluster
 from ledger.codec import encode
 from ledger.genesis import EnrolledDepartment, FounderSignature, Genesis, GenesisFile, Setting
 from ledger.statements import genesis_statement

@@ -5,10 +5,10 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
+from demo.cluster import Cluster, Department, program, run
 from faults.load import wait_for
 
 from cli.client import Client
-from cli.demo.cluster import Cluster, Department, program, run
 from cli.show import Failure
 
 ROLES = ("steward", "operator", "delegate")

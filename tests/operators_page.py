@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from cli.demo.cluster import program
+from demo.cluster import program
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "OPERATIONS.md"
 PROGRAMS = "age|concordat|concordat-node|journalctl|systemctl"

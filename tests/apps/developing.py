@@ -8,9 +8,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import httpx2
+from demo.cluster import free_ports, program
 from faults.load import wait_for
-
-from cli.demo.cluster import free_ports, program
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 STEWARD = "cct_dev-service-desk-steward"

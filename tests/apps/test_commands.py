@@ -5,9 +5,9 @@ from collections.abc import Callable
 
 import pytest
 from concordat_client import Client, GrantRequest, Problem
+from demo.cluster import DemoFailed, program, run
 
 from apps.developing import PURPOSE, Developing
-from cli.demo.cluster import DemoFailed, program, run
 
 ASKED = ("--field", "name", "--purpose", PURPOSE, "--legal-basis", "dpv:Consent")
 COMPANIES = ("tax-office/companies", *ASKED)

@@ -9,10 +9,10 @@ from pathlib import Path
 import httpx2
 import pytest
 from concordat_client import Client, GrantRequest
+from demo.cluster import Cluster, Department
 from founding import found_here
 
 from apps.developing import PURPOSE
-from cli.demo.cluster import Cluster, Department
 
 pytestmark = pytest.mark.slow
 

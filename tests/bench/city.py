@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
+from demo.cluster import Cluster, Department
 from founding import found_here
 
 from bench.cluster import Authors
 from bench.grown import Block, extend
-from cli.demo.cluster import Cluster, Department
 from cli.show import Failure
 from contracts.catalog import DatasetOffer, Description, Field
 from contracts.exchanges import (

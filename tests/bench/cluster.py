@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from demo.cluster import Cluster
 from founding import found_here
 
 from bench.flames import Flames
@@ -19,7 +20,6 @@ from bench.machine import Usage, usage
 from bench.settings import Settings
 from bench.traffic import sent_bytes
 from bench.wire import Connection
-from cli.demo.cluster import Cluster
 from ledger.attachments import attach_document, attach_items
 from ledger.codec import encode
 from ledger.genesis import Setting

@@ -16,6 +16,8 @@ from collections import defaultdict
 from contextlib import closing
 from pathlib import Path
 
+from demo.cluster import Cluster
+
 from bench import limit
 from bench.cluster import DAY_MS, NAMES, Nodes, nodes
 from bench.drive import Run, drive
@@ -24,7 +26,6 @@ from bench.measure import measured
 from bench.report import Figure, summary
 from bench.settings import Settings
 from bench.wire import Connection
-from cli.demo.cluster import Cluster
 
 PROVIDER, CONSUMER = NAMES[:2]
 ROWS = 1_000

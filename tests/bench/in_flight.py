@@ -4,7 +4,7 @@ There are three node processes. That many apps ask at the same moment, each for 
 that is refused because of the limit waits as long as `Retry-After` says, and asks again. In the end
 each has its row. The ledger has as many receipts as rows were sent, each acknowledged.
 
-    PYTHONPATH=tests .venv/bin/python -m bench.in_flight --exchanges 1000 --more 100
+    PYTHONPATH=tests:examples .venv/bin/python -m bench.in_flight --exchanges 1000 --more 100
 """
 
 import asyncio
@@ -15,12 +15,12 @@ from collections import Counter
 from pathlib import Path
 
 import click
+from demo.cluster import Cluster
 from founding import found_here
 
 from bench.cluster import NAMES
 from bench.exchanges import CONSUMER, PROVIDER, PURPOSE, add_source, ask, offer, until_approved
 from bench.wire import Connection
-from cli.demo.cluster import Cluster
 
 TIMEOUT_MS = 120_000
 SETTLED_S_MAX = 120.0

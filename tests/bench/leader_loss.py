@@ -21,9 +21,9 @@ from typing import Protocol
 
 import click
 import httpx2
+from demo.cluster import TITLES, Cluster
 
 from bench.peers.etcd import Etcd
-from cli.demo.cluster import TITLES, Cluster
 
 CLIENTS_A_PROCESS = 3
 ATTEMPT_S = 0.6

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from demo.cluster import Department
 from governing import admitted, newcomer
 
 from bench.bulk import PROVIDER, batch, granted, post_batch, post_receipts
@@ -25,7 +26,6 @@ from bench.machine import Primitives
 from bench.records import publish
 from bench.report import Figure, summary
 from bench.settings import Settings
-from cli.demo.cluster import Department
 from node.http.batches import RECORDS_MAX
 
 CATCH_UP_S_MAX = 600.0

@@ -10,6 +10,7 @@ import asyncio
 import time
 from pathlib import Path
 
+from demo.cluster import Cluster
 from founding import found_here
 
 from bench import records
@@ -18,7 +19,6 @@ from bench.drive import Run
 from bench.machine import Primitives, usage
 from bench.report import Figure, summary
 from bench.settings import Settings
-from cli.demo.cluster import Cluster
 from node.operator.noting import NOTE_S
 
 VOTERS = 5

@@ -16,9 +16,9 @@ import click
 import httpx2
 from browser.browsing import chromium, faults
 from browser.example import PLACES, LivingCity, Place
+from demo.cluster import Cluster
 
 from bench.city import large_city
-from cli.demo.cluster import Cluster
 
 RUNS = 9
 

@@ -7,7 +7,7 @@ process is stopped for a short time (SIGSTOP). The time runs from when the consu
 holds the revocation certified until the last chunk arrives. Chunks that the provider wrote before
 may still be in buffers.
 
-    PYTHONPATH=tests .venv/bin/python -m bench.revocation --rounds 10
+    PYTHONPATH=tests:examples .venv/bin/python -m bench.revocation --rounds 10
 """
 
 import asyncio
@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import Any
 
 import click
+from demo.cluster import Cluster
 
 from bench.cluster import DAY_MS, NAMES
-from cli.demo.cluster import Cluster
 from contracts.grants import GrantRequest, grant
 from contracts.limits import Limits
 from node.config import load_config

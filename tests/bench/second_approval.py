@@ -4,7 +4,7 @@ There are three node processes. One department offers a table under a Cedar poli
 department's steward requests a grant, and waits until its own node knows the approval. Then its app
 gets one row. Rounds follow one after the other, each with a new grant.
 
-    PYTHONPATH=tests .venv/bin/python -m bench.second_approval --requests 100
+    PYTHONPATH=tests:examples .venv/bin/python -m bench.second_approval --requests 100
 """
 
 import asyncio
@@ -14,11 +14,11 @@ import time
 from pathlib import Path
 
 import click
+from demo.cluster import Cluster
 
 from bench.cluster import NAMES
 from bench.exchanges import CONSUMER, POLL_S, add_source, ask, exchange, offer, until_approved
 from bench.wire import Connection
-from cli.demo.cluster import Cluster
 
 
 async def once(steward: Connection, app: Connection, number: int) -> tuple[float, float, float]:

@@ -5,7 +5,7 @@ of its own. That takes more bytes than exchanges that share records and blocks. 
 for each exchange: keys with their values by kind, then LevelDB's files, and those of a fresh copy.
 The difference is what LevelDB has not removed yet, some ten megabytes on a ledger of any length.
 
-    PYTHONPATH=tests .venv/bin/python -m bench.stored --exchanges 20000
+    PYTHONPATH=tests:examples .venv/bin/python -m bench.stored --exchanges 20000
 """
 
 import os

@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urljoin
 
+from demo import cluster as running
+from demo import offers, story
+from demo.cluster import Cluster, program, run
 from founding import found_here
 
 from browser.browsing import visitor
 from browser.portal import OFTEN, issuer, open_portal, until_complete, until_listed
-from cli.demo import cluster as running
-from cli.demo import offers, story
-from cli.demo.cluster import Cluster, program, run
 from node.exchange import portals, showing
 
 if TYPE_CHECKING:

@@ -6,13 +6,13 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from city.town.issuer import make_certificate
+from demo.cluster import Cluster, free_ports
+from demo.offers import DATASETS
+from demo.sources import people
 from faults.load import wait_for
 from governing import decided
 
 from browser.openid_server import CLIENT_ID, SECRET, ServedPerson, openid_provider
-from cli.demo.cluster import Cluster, free_ports
-from cli.demo.offers import DATASETS
-from cli.demo.sources import people
 from ledger.genesis import Setting
 
 if TYPE_CHECKING:

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 import httpx2
 import pytest
 from apps.developing import developing
+from demo.cluster import program
+from demo.offers import table
 from faults.load import wait_for
 
 from browser.browsing import PAGE_BYTES_MAX, chromium, faults, visitor
-from cli.demo.cluster import program
-from cli.demo.offers import table
 from node.console.words import Words
 
 if TYPE_CHECKING:

@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from demo.cluster import Cluster, free_ports
 from founding import found_here
 
 from browser.browsing import chromium
 from browser.openid_server import CLIENT_ID, SECRET, ServedPerson, openid_provider
-from cli.demo.cluster import Cluster, free_ports
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

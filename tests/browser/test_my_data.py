@@ -7,6 +7,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from demo import sources, story
+from demo.cluster import TITLES, Cluster
+from demo.offers import DATASETS
 from founding import found_here
 
 from browser.browsing import chromium, expect, faults, visitor
@@ -22,9 +25,6 @@ from browser.portal import (
     until_complete,
     until_listed,
 )
-from cli.demo import sources, story
-from cli.demo.cluster import TITLES, Cluster
-from cli.demo.offers import DATASETS
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page, Route

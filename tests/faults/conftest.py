@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 
 import pytest
+from demo.cluster import Cluster
 from founding import found_here
 
-from cli.demo.cluster import Cluster
 from faults.network import Network, made_network, place_on
 
 TITLES = {"housing": "Housing Bureau", "tourism": "Tourism Bureau", "transport": "Transport Bureau"}

@@ -6,7 +6,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from cli.demo.cluster import Department, program
+from demo.cluster import Department, program
 
 
 @contextmanager

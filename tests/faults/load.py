@@ -9,7 +9,8 @@ from itertools import count, pairwise
 from pathlib import Path
 from typing import Any
 
-from cli.demo.cluster import Cluster, Department, program
+from demo.cluster import Cluster, Department, program
+
 from cli.show import Failure
 
 WAIT_S = 60.0

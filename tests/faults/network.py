@@ -14,9 +14,9 @@ from itertools import permutations
 from pathlib import Path
 from typing import Any
 
+from demo.cluster import Cluster
 from machine import needs_device, needs_root, needs_tool
 
-from cli.demo.cluster import Cluster
 from faults.switch import mac_address
 
 Fault = dict[str, Any]

@@ -5,10 +5,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from demo.cluster import Cluster, Department
 from founding import found_here
 from machine import needs_file
 
-from cli.demo.cluster import Cluster, Department
 from cli.show import Failure
 from faults.load import Load, check_all, offer, wait_for
 

@@ -11,10 +11,10 @@ from pathlib import Path
 import httpx2
 import pytest
 import yaml
+from demo.cluster import TITLES, free_ports, program, run
 from machine import needs_root, needs_tool
 
 from cli.client import Client
-from cli.demo.cluster import TITLES, free_ports, program, run
 from cli.show import Failure
 from faults.load import offer, verify, wait_for
 

@@ -19,9 +19,9 @@ from typing import Any
 
 import httpx2
 import pytest
+from demo.cluster import Cluster, Department, program
 from founding import found_here
 
-from cli.demo.cluster import Cluster, Department, program
 from ledger.genesis import Setting
 
 pytestmark = [pytest.mark.faults, pytest.mark.timeout(120)]

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from demo.cluster import TITLES, Cluster
 from founding import found_here
 from histories.recording import record_run, verdict
 from machine import needs_tool
 
-from cli.demo.cluster import TITLES, Cluster
 from faults.network import Network, made_network, place_on
 
 UNKNOWN_PERCENT_MAX = 10

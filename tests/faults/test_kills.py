@@ -6,9 +6,9 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from demo.cluster import Cluster
 from founding import found_here
 
-from cli.demo.cluster import Cluster
 from faults.load import Load, check_all
 
 pytestmark = pytest.mark.faults

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from demo.cluster import Cluster, Department, program
 from founding import found_here
 from machine import needs_root, needs_tool
 
-from cli.demo.cluster import Cluster, Department, program
 from faults.load import offer, wait_for
 
 pytestmark = pytest.mark.faults

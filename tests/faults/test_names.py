@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from demo.cluster import Cluster
 from founding import found_here
 
-from cli.demo.cluster import Cluster
 from faults.load import offer, wait_for
 from faults.network import Network, place_on
 from node.shell.identity import load_identity

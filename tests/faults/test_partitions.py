@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from demo.cluster import Cluster, Department
 from histories.operations import Operation
 from histories.registers import broken_registers
 
-from cli.demo.cluster import Cluster, Department
 from cli.show import Failure
 from faults.load import Load, check_all, offer, wait_for
 from faults.network import Network

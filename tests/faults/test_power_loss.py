@@ -14,9 +14,9 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from demo.cluster import Cluster
 from machine import needs_root, needs_tool
 
-from cli.demo.cluster import Cluster
 from faults.load import Load, check_all
 
 pytestmark = pytest.mark.faults

@@ -4,8 +4,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
+from demo.cluster import Cluster, Department
 
-from cli.demo.cluster import Cluster, Department
 from cli.show import Failure
 from faults.load import check_all, may_pass, offer, wait_for
 from faults.network import Network

@@ -9,13 +9,13 @@ import pytest
 from apps.test_browser import compare
 from apps.verdicts import Comparison
 from click.testing import CliRunner
+from demo.cluster import Cluster
 from faults.load import settled, verify, wait_for
 from released import VERSIONS, unpack_golden
 from vectors.proof_files import shown_by
 
 from audit.evidence import check_evidence
 from audit.proofs.check import check_proof
-from cli.demo.cluster import Cluster
 from cli.main import main as concordat
 from ledger.genesis import parse_genesis_file
 from node.__main__ import main as concordat_node

@@ -12,8 +12,8 @@ from random import Random
 from typing import Any
 
 import httpx2
+from demo.cluster import Cluster, Department
 
-from cli.demo.cluster import Cluster, Department
 from histories.operations import Operation, Recorder
 
 PATIENCE_S = 40.0

@@ -9,10 +9,10 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+from demo.cluster import Cluster
 from faults.load import check_all, settled, wait_for
 from faults.network import Network
 
-from cli.demo.cluster import Cluster
 from histories.appends import faults_of_list
 from histories.clients import HistoryClient, Registers, appended
 from histories.operations import Operation, Recorder, read_history

@@ -12,11 +12,10 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from random import Random
 
 import httpx2
+from demo.cluster import Cluster, Department
 from faults.injection import injected
 from faults.load import wait_for
 from faults.network import Network
-
-from cli.demo.cluster import Cluster, Department
 
 HOLD_S = (1.5, 3.5)
 """How long a fault lasts."""

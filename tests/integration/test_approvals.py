@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import node_loop
 import pytest
+from demo.cluster import free_ports
 
 from audit.policies import automatic_decisions
-from cli.demo.cluster import free_ports
 from contracts.grants import Grant, GrantAmend, grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish

@@ -17,11 +17,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+from demo.cluster import Cluster, Department, program
 from faults.load import wait_for
 from founding import found_here
 
 from audit.sources.authorities import remedy_for
-from cli.demo.cluster import Cluster, Department, program
 
 
 def issue(folder: Path, days: tuple[int, int] = (-1, 30)) -> None:

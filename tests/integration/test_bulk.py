@@ -15,9 +15,9 @@ import msgpack
 import node_loop
 import pytest
 import yaml
+from demo.cluster import Cluster, free_ports
 from founding import found_here
 
-from cli.demo.cluster import Cluster, free_ports
 from cli.xroad import Half, half_of, imported, records
 from contracts.exchanges import TOTAL_MAX
 from contracts.grants import Grant, GrantDecision, grant

@@ -5,18 +5,18 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from demo import sources
 from planted import betrayed, written
 
-from cli.demo import sources
-from cli.demo.cluster import program
-
 README = Path(__file__).resolve().parent.parent.parent / "README.md"
+DEMO = ("env", f"PYTHONPATH={README.parent / 'examples'}", sys.executable, "-m", "demo")
 
 FIGURES = re.compile(r"[0-9a-f]{16}…|[0-9]+\.ldb|[0-9]+\.log|[\d.,]+")
 NAMES = re.compile(r"(civil-affairs|health|housing|tourism|transport)(, (?=[a-z]))?")
@@ -68,7 +68,7 @@ def assert_told(done: subprocess.CompletedProcess[str], folder: Path) -> None:
 
 def demonstrated(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        program("concordat", "demo", *options),
+        [*DEMO, *options],
         capture_output=True,
         text=True,
         env=os.environ | {"TMPDIR": str(folder), "COLUMNS": "200"},
@@ -115,7 +115,7 @@ def assert_nobody_is_betrayed(folder: Path) -> None:
 @pytest.mark.timeout(600)
 def test_an_interrupted_demo_cleans_up(folder: Path) -> None:
     demo = subprocess.Popen(
-        program("concordat", "demo"),
+        DEMO,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

@@ -10,9 +10,8 @@ from typing import Any
 import httpx2
 import pytest
 from apps.developing import developing
+from demo.cluster import free_ports, program
 from faults.load import wait_for
-
-from cli.demo.cluster import free_ports, program
 
 ROLES = ("app", "steward", "delegate", "auditor", "operator")
 

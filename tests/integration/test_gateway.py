@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 import node_loop
 import pytest
+from demo.cluster import free_ports
 
-from cli.demo.cluster import free_ports
 from contracts.emergencies import EmergencyReview
 from contracts.exchanges import (
     ExchangeRequest,

@@ -8,11 +8,10 @@ from typing import Any
 import httpx2
 import pytest
 from concordat_client import Client
+from demo.cluster import Cluster, DemoFailed, Department, program, run
 from faults.load import offer, settled, verify, wait_for
 from founding import found_here, recovery_of
 from governing import admitted, decided, newcomer
-
-from cli.demo.cluster import Cluster, DemoFailed, Department, program, run
 
 pytestmark = pytest.mark.slow
 

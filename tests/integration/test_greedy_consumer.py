@@ -9,10 +9,10 @@ from typing import Any
 
 import node_loop
 import pytest
+from demo.cluster import free_ports
 from test_gateway import PURPOSE, Pair, run
 from test_large import LONG_MS, ONE, fill, limit
 
-from cli.demo.cluster import free_ports
 from contracts.grants import GrantApprove, grant
 from ledger.genesis import Setting
 from node.config import load_config

@@ -13,11 +13,11 @@ from pathlib import Path
 import httpx2
 import pytest
 from cryptography import x509
+from demo.cluster import Cluster, Department
 from faults.load import offer, wait_for
 from founding import found_here
 from machine import needs_device, needs_tool
 
-from cli.demo.cluster import Cluster, Department
 from node.http.problems import SAFE_HEADERS
 from node.peers.tls import own_certificate
 

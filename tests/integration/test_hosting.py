@@ -13,12 +13,12 @@ from typing import Any
 
 import httpx2
 import pytest
+from demo.cluster import Cluster, DemoFailed, Department, program, run
 from faults.load import settled, verify, wait_for
 from founding import ROLES, found_here, recovery_of
 from governing import decided
 from operators_page import page_command
 
-from cli.demo.cluster import Cluster, DemoFailed, Department, program, run
 from cli.show import Failure
 from node.http.tokens import Tokens
 

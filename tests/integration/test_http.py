@@ -10,10 +10,10 @@ from typing import Any
 import httpx2
 import msgspec
 import pytest
+from demo.cluster import Cluster, Department, program, run
 from faults.load import offer, settled, verify, wait_for
 from founding import found_here
 
-from cli.demo.cluster import Cluster, Department, program, run
 from contracts.catalog import DatasetOffer, DatasetWithdraw, Description, Field
 from contracts.exchanges import QUERY_BYTES_MAX
 from ledger.attachments import attach_document

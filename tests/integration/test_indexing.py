@@ -9,13 +9,13 @@ from typing import Any
 
 import node_loop
 import pytest
+from demo.cluster import Cluster
 from founding import found_here
 from test_gateway import Pair, run
 from test_subject_tags import asked_for, known_to
 
 from audit.proofs.check import check_proof
 from audit.uses import OpenedTags, due, extended, result, uses_of
-from cli.demo.cluster import Cluster
 from contracts.exchanges import Receipt, subjects_root
 from contracts.grants import grant
 from contracts.indexes import IndexState, newest_index

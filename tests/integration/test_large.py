@@ -247,7 +247,7 @@ def test_a_large_result_takes_no_more_memory_than_a_few_chunks(tmp_path: Path) -
         capture_output=True,
         text=True,
         check=False,
-        env=dict(os.environ, PYTHONPATH="tests"),
+        env=dict(os.environ, PYTHONPATH="tests:examples"),
     )
     lines = [line for line in done.stdout.splitlines() if line.startswith("RESULT")]
     assert len(lines) == 1, done.stderr

@@ -16,11 +16,11 @@ from pathlib import Path
 
 import httpx2
 import pytest
+from demo.cluster import Cluster, program
 from faults.load import offer, settled, verify, wait_for
 from founding import found_here, recovery_of
 from operators_page import commands_in, page_text, passages
 
-from cli.demo.cluster import Cluster, program
 from cli.show import Failure
 
 pytestmark = pytest.mark.slow

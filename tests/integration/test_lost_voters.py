@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from apps.test_browser import compare
 from concordat_client import Answer, Client
+from demo.cluster import Cluster, Department, free_ports, program
 from faults.load import offer, settled, wait_for
 from founding import found_here, recovery_of
 from operators_page import page_command
@@ -20,7 +21,6 @@ from test_bulk import Sides, counts, lines, run
 from test_gateway import Pair
 from test_indexing import asked, counted, published
 
-from cli.demo.cluster import Cluster, Department, free_ports, program
 from cli.show import Failure
 from ledger.genesis import Setting
 from node.config import load_config

@@ -10,10 +10,9 @@ from typing import Any
 
 import httpx2
 import pytest
+from demo.cluster import Cluster, DemoFailed, Department, program, run
 from faults.load import offer, settled, verify, wait_for
 from founding import found_here, recovery_of
-
-from cli.demo.cluster import Cluster, DemoFailed, Department, program, run
 
 pytestmark = pytest.mark.slow
 

@@ -12,12 +12,12 @@ import msgspec
 import node_loop
 import pytest
 from click.testing import CliRunner, Result
+from demo.cluster import Cluster
 from founding import found_here, founded
 from mail_server import MailServer, mail_server
 from test_authorities import issue
 from test_refused_exchanges import Bench, run
 
-from cli.demo.cluster import Cluster
 from contracts.catalog import DatasetOffer, Description, Field
 from contracts.governance import Propose
 from contracts.grants import GrantReply, GrantRequest

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import node_loop
 import pytest
+from demo.cluster import free_ports
 from planted import betrayed, written
 
-from cli.demo.cluster import free_ports
 from contracts.grants import grant
 from node.config import load_config
 from node.exchange.consumer import Wanted

@@ -17,8 +17,8 @@ from unittest.mock import AsyncMock
 import msgspec
 import node_loop
 import pytest
+from demo.cluster import free_ports
 
-from cli.demo.cluster import free_ports
 from contracts.catalog import DatasetOffer, DatasetWithdraw, dataset
 from contracts.exchanges import Denial, Receipt, parse_item
 from contracts.grants import (

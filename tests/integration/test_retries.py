@@ -8,8 +8,8 @@ from pathlib import Path
 
 import node_loop
 import pytest
+from demo.cluster import free_ports
 
-from cli.demo.cluster import free_ports
 from contracts.catalog import DatasetOffer, Description, Field
 from ledger.codec import encode
 from ledger.genesis import FounderSignature, Genesis, GenesisFile

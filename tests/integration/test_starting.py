@@ -9,10 +9,10 @@ from pathlib import Path
 
 import httpx2
 import pytest
+from demo.cluster import Cluster, Department, program
 from faults.load import offer, wait_for
 from founding import found_here
 
-from cli.demo.cluster import Cluster, Department, program
 from ledger.genesis import Setting
 
 pytestmark = pytest.mark.slow

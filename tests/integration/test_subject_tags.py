@@ -8,12 +8,12 @@ from typing import Any
 
 import node_loop
 import pytest
+from demo.cluster import Cluster
 from founding import found_here
 from test_gateway import Pair, run
 from test_refused_exchanges import Bench, Row
 from test_refused_exchanges import run as asked_of
 
-from cli.demo.cluster import Cluster
 from contracts.catalog import DatasetOffer, Description, Field
 from contracts.exchanges import subjects_root
 from contracts.grants import Grant, GrantRequest, grant, tags_key

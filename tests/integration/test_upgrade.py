@@ -9,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from demo.cluster import Cluster, Department
 from faults.load import Load, check_all, verify, wait_for
 from governing import decided
 from integration.test_governing import with_delegate
@@ -16,7 +17,6 @@ from released import VERSIONS, install
 from versions import changed_version
 
 from audit.sources import leveldb
-from cli.demo.cluster import Cluster, Department
 from cli.show import Failure
 from ledger import store_keys
 

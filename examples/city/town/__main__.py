@@ -9,12 +9,12 @@ import time
 from pathlib import Path
 
 import click
+from demo.cluster import DemoFailed
 
 from city.town.day import Day
 from city.town.members import FEWEST, NODES
 from city.town.registers import people
 from city.town.starting import DESK, VISITOR, Town
-from cli.demo.cluster import DemoFailed
 from cli.show import Failure
 
 

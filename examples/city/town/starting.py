@@ -14,6 +14,8 @@ from typing import Any
 
 from click.testing import CliRunner
 from concordat_client import AsyncClient, Client, GrantRequest
+from demo.cluster import Cluster, DemoFailed, Department, free_ports
+from demo.sources import Postgres, postgres_fits
 
 import cli.main
 import node.__main__
@@ -32,8 +34,6 @@ from city.town.members import (
     wishes,
 )
 from city.town.registers import Person, ago, lines, table, tests_script
-from cli.demo.cluster import Cluster, DemoFailed, Department, free_ports
-from cli.demo.sources import Postgres, postgres_fits
 
 PROGRAMS = {"concordat": cli.main.main, "concordat-node": node.__main__.main}
 

@@ -17,12 +17,12 @@ from pathlib import Path
 import click
 import httpx2
 import msgspec
+from demo.cluster import free_ports
 
 from bench.drive import Run, drive
 from bench.machine import Usage, usage
 from bench.traffic import sent_bytes
 from bench.wire import Connection
-from cli.demo.cluster import free_ports
 
 START_S_MAX = 60.0
 

@@ -13,13 +13,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 import nats
+from demo.cluster import free_ports
 from nats.errors import Error
 
 from bench.drive import Run, drive
 from bench.machine import Usage, usage
 from bench.peers.synced import synced_folder
 from bench.traffic import sent_bytes
-from cli.demo.cluster import free_ports
 
 START_S_MAX = 60.0
 

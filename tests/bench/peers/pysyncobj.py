@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Any
 
 import click
+from demo.cluster import free_ports
 
 from bench.drive import Run
 from bench.machine import Usage, usage
 from bench.peers.synced import synced_folder
 from bench.traffic import sent_bytes
-from cli.demo.cluster import free_ports
 
 
 class PySyncObj:

@@ -18,9 +18,9 @@ import uvicorn
 from branches import Branch
 from builders import Consortium
 from click.testing import CliRunner, Result
+from demo.cluster import free_ports
 from recorded import dataset
 
-from cli.demo.cluster import free_ports
 from cli.main import main
 from ledger import store_keys
 from ledger.codec import encode

@@ -11,9 +11,9 @@ from typing import Any
 import databases
 import pytest
 from click.testing import CliRunner, Result
+from demo.cluster import Cluster, DemoFailed, program, run
 from founding import found_here
 
-from cli.demo.cluster import Cluster, DemoFailed, program, run
 from consensus.messages import PROTOCOL_VERSION
 from node.__main__ import main
 from node.config import load_config

@@ -3,9 +3,9 @@
 from pathlib import Path
 
 from click.testing import CliRunner
+from demo.cluster import Cluster
 from founding import found_here, recovery_of
 
-from cli.demo.cluster import Cluster
 from node.__main__ import main
 from node.console.people import People
 from node.exchange.vault import Vault

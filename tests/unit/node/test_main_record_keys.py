@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
+from demo.cluster import Cluster
 from founding import found_here, recovery_of
 
-from cli.demo.cluster import Cluster
 from contracts.consortium import KeyState
 from contracts.state import record_key_key
 from ledger import store_keys

@@ -7,11 +7,11 @@ from typing import Any
 
 import node_loop
 import pytest
+from demo.cluster import Cluster
 from founding import found_here
 from starlette.datastructures import FormData
 from visiting import visiting
 
-from cli.demo.cluster import Cluster
 from contracts.catalog import Dataset, DatasetOffer, dataset
 from node.config import load_config
 from node.console import publishing

@@ -11,9 +11,9 @@ import node_loop
 import pytest
 from builders import Consortium
 from click.testing import CliRunner
+from demo.cluster import Cluster
 from founding import found_here, founded, recovery_of
 
-from cli.demo.cluster import Cluster
 from cli.main import main as concordat
 from contracts.consortium import genesis_state
 from contracts.machine import parse_tip

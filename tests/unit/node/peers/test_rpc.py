@@ -8,6 +8,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
+from demo.cluster import free_ports
 from loopback import (
     Node,
     bare_listener,
@@ -20,7 +21,6 @@ from loopback import (
     running,
 )
 
-from cli.demo.cluster import free_ports
 from node.peers import PeerLimits, PeerUnavailable, RpcError
 from node.peers.frames import (
     CHUNK,

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from cli.demo.cluster import ERROR_LINES, Department
+from demo.cluster import ERROR_LINES, Department
 
 
 def test_a_failed_demonstration_shows_a_nodes_log_from_the_first_error_on(tmp_path: Path) -> None:

@@ -14,11 +14,11 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from cli.demo import sources
-from cli.demo.cluster import Cluster, DemoFailed, program
-from cli.demo.offers import DATASETS
-from cli.demo.summary import Summary, say, show
 from cli.show import Failure
+from demo import sources
+from demo.cluster import Cluster, DemoFailed, program
+from demo.offers import DATASETS
+from demo.summary import Summary, say, show
 
 DAY_MS = 86_400_000
 LOAD = 60
@@ -136,7 +136,7 @@ def connect_sources(story: Story) -> None:
     port = cluster.spare_ports[0]
     cluster.helpers.append(
         subprocess.Popen(  # noqa: S603 - our own command
-            [sys.executable, "-m", "cli.demo.upstream", str(port)],
+            [sys.executable, "-m", "demo.upstream", str(port)],
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
             start_new_session=True,

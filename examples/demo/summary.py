@@ -4,8 +4,8 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from cli.demo.cluster import program
 from cli.show import console, table
+from demo.cluster import program
 
 
 @dataclass(slots=True)

@@ -5,10 +5,9 @@ import tempfile
 from pathlib import Path
 
 import pytest
+from demo.cluster import free_ports
+from demo.sources import Postgres, postgres_fits
 from machine import unable
-
-from cli.demo.cluster import free_ports
-from cli.demo.sources import Postgres, postgres_fits
 
 
 @pytest.mark.slow

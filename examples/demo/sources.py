@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from datetime import date, timedelta
 from pathlib import Path
 
-from cli.demo.cluster import DemoFailed
+from demo.cluster import DemoFailed
 
 PEOPLE = 2_000
 SEED = 20_261_123

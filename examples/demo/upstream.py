@@ -1,6 +1,6 @@
 """A department's own system with an HTTP interface: the transport bureau's timetable.
 
-Run it with `python -m cli.demo.upstream PORT`. It answers `GET /departures` with a JSON array.
+Run it with `python -m demo.upstream PORT`. It answers `GET /departures` with a JSON array.
 """
 
 import json
