@@ -8,13 +8,17 @@ import httpx2
 UNTRUSTED = "Name your authority's certificate, a PEM file: --ca FILE, or SSL_CERT_FILE."
 """The remedy if no known authority issued a node's certificate."""
 
-_CAUSES = {
-    "has expired": "Is this machine's clock right? Then the node's operator has to renew "
-    "http.tls_certificate.",
-    "not yet valid": "Set this machine's clock. If it is right, ask the node's operator.",
-    "not valid for": "Give --url with the host name that is in the node's certificate.",
+_WRONG_HOST = "Give --url with the host name that is in the node's certificate."
+
+_REMEDIES = {
+    9: "Set this machine's clock. If it is right, ask the node's operator.",  # CERT_NOT_YET_VALID
+    10: (  # CERT_HAS_EXPIRED
+        "Is this machine's clock right? Then the node's operator has to renew http.tls_certificate."
+    ),
+    62: _WRONG_HOST,  # HOSTNAME_MISMATCH
+    64: _WRONG_HOST,  # IP_ADDRESS_MISMATCH
 }
-"""Remedies by what OpenSSL says about a certificate."""
+"""Remedies by OpenSSL's certificate verification code (`X509_V_ERR_*`)."""
 
 
 class AuthoritiesUnusable(ValueError):
@@ -39,6 +43,9 @@ def authorities(url: str) -> ssl.SSLContext | bool:
 
 def remedy_for(error: httpx2.HTTPError) -> str | None:
     """Return the remedy for a node's refused certificate. Returns None for any other error."""
-    if "CERTIFICATE_VERIFY_FAILED" not in str(error):
-        return None
-    return next((remedy for cause, remedy in _CAUSES.items() if cause in str(error)), UNTRUSTED)
+    cause: BaseException | None = error
+    while cause is not None:
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            return _REMEDIES.get(cause.verify_code, UNTRUSTED)
+        cause = cause.__cause__ or cause.__context__
+    return None

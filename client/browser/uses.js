@@ -11,7 +11,7 @@
 // counts again, from the receipts of all.
 
 import { CHECKS, Refused, STATEMENTS, STATE_PART, each, hex, join, members, number } from "./verify.js";
-import { placeOf, require, rootAbove, sha, split, unbase64, unhex, unpack } from "./verify.js";
+import { Unchecked, placeOf, require, rootAbove, sha, split, unbase64, unhex, unpack } from "./verify.js";
 import { utf8, verify } from "./verify.js";
 import { verified } from "./vrf.js";
 
@@ -45,12 +45,12 @@ async function checkKey(root, key, { value, siblings, other }) {
   if (value) end = await sha([1], place, await sha(value));
   else if (other) {
     const shared = bits(place).slice(0, siblings.length / 32);
-    require(hex(other.place) !== hex(place) && bits(other.place).startsWith(shared), "A path is damaged.");
+    require(hex(other.place) !== hex(place) && bits(other.place).startsWith(shared), "invalid-path");
     end = await sha([1], other.place, other.value_hash);
   }
   const reached = await rootAbove(place, end, siblings);
   const stands = hex(reached) === hex(root) && !(value && other);
-  require(stands, "It does not stand in the state that the voters signed.");
+  require(stands, "not-in-state");
 }
 
 /** Returns all items that an index has at a key. They are of this size. */
@@ -80,11 +80,11 @@ const eightBytes = (value) => unhex(value.toString(16).padStart(16, "0"));
 CHECKS.indexes = async (_, { statement: { head, indexes } }, { state_root: root }) => {
   const names = indexes.map(({ provider }) => utf8.encode(provider));
   const all = names.length ? hex(await headOf(names)) : "";
-  require(hex(head.value ?? []) === all, "It does not name all offices.");
+  require(hex(head.value ?? []) === all, "missing-provider");
   await checkKey(root, utf8.encode("list/indexes"), head);
   const found = [];
   for (const { provider, until_ms: until, state, newest } of indexes) {
-    require(state.value && newest.value, "The ledger has nothing of this id.");
+    require(state.value && newest.value, "unknown-id");
     await checkKey(root, join(utf8.encode(`index/${provider}/`), eightBytes(until)), state);
     await checkKey(root, utf8.encode(`newest-index/${provider}`), newest);
     const isNewest = hex(newest.value) === hex(eightBytes(until));
@@ -123,7 +123,7 @@ async function usesIn(root, { covered, people }, identifiers) {
       await pause();
       const message = join(SUBJECT, grant, utf8.encode(identifier));
       const output = await verified(key, message, unbase64(shown.tag_proof));
-      require(output, "An office looked for another person.");
+      require(output, "wrong-subject");
       const uses = await listAt(root, join(grant, output.slice(0, 32)), shown, 34);
       found.push(...uses.map((use) => hex(use.slice(0, 32))));
     }
@@ -133,15 +133,15 @@ async function usesIn(root, { covered, people }, identifiers) {
 
 async function readList(text, genesis, voters) {
   const { format, person, offices, uses, more, proof } = JSON.parse(text);
-  require(format === "concordat/uses/1" && person.identifiers.length, "It is no list of uses.");
+  require(format === "concordat/uses/1" && person.identifiers.length, "not-an-access-log");
   const { facts, ...certified } = await verify(proof, genesis, voters);
-  require(facts.indexes, "It is no list of uses.");
+  require(facts.indexes, "not-an-access-log");
   const counts = new Map();
   const count = (record, by) => counts.set(record, (counts.get(record) ?? 0) + by);
   const shown = [];
   for (const { provider: department, root, ...known } of facts.indexes) {
     const index = offices.find((office) => office.department === department)?.index;
-    require(!index || index.until_ms === known.until_ms, "An office shows an old index.");
+    require(!index || index.until_ms === known.until_ms, "stale-index");
     const { found, isWhole } = index
       ? await usesIn(unhex(root), index, person.identifiers)
       : { found: [], isWhole: false };
@@ -158,8 +158,8 @@ async function readList(text, genesis, voters) {
   }
   for (const { record_id: record } of uses.flatMap((use) => use.receipts)) count(record, -1);
   const left = [...counts.values()];
-  require(left.every((each) => each >= 0), "It has a use that no office has in its index.");
-  require(more || left.every((each) => each === 0), "It lacks a use.");
+  require(left.every((each) => each >= 0), "unindexed-use");
+  require(more || left.every((each) => each === 0), "missing-use");
   const unopened = shown.reduce((sum, office) => sum + office.unopened, 0);
   const areWhole = shown.every((office) => office.is_whole && !office.differing.length);
   const isWhole = areWhole && !unopened && !more;
@@ -182,7 +182,7 @@ export async function verifyUses(list, genesis, voters = null) {
   try {
     return await readList(list, genesis, voters);
   } catch (error) {
-    const isOurs = error instanceof Refused || /^This browser/.test(error.message);
-    throw isOurs ? error : new Refused("It is damaged.", { cause: error });
+    const isOurs = error instanceof Refused || error instanceof Unchecked;
+    throw isOurs ? error : new Refused("damaged", {}, { cause: error });
   }
 }

@@ -10,11 +10,66 @@
 // "Part" means a part of docs/FORMATS.md. The contracts have checked everything
 // that voters signed, so this file names those fields and does not check them again.
 
-/** The file does not prove its claim. The message says why. */
-export class Refused extends Error {}
+/** English messages by error code. `{name}` is a placeholder for one of the error's values. */
+const MESSAGES = {
+  "truncated": "It ends too early.",
+  "non-canonical-number": "A number is spelled in a second way.",
+  "unsupported-value": "It has a value that no ledger has.",
+  "too-long": "It is longer than it should be.",
+  "wrong-fields": "It has other fields than it should have.",
+  "invalid-number": "A number of it is none.",
+  "invalid-id": "An id of it is none.",
+  "damaged": "It is damaged.",
+  "wrong-format": "It is no {wanted}, or it is newer.",
+  "wrong-members": "It has other members.",
+  "unsupported-statement": "Only proofs of records, receipts and grants are checked here.",
+  "non-canonical-json": "It is not spelled as it has to be.",
+  "invalid-path": "A path is damaged.",
+  "index-out-of-range": "A place is beyond its tree.",
+  "path-too-long": "A path is too long.",
+  "not-in-ledger": "It does not stand in the ledger that the voters signed.",
+  "unknown-id": "The ledger has nothing of this id.",
+  "not-in-state": "It does not stand in the state that the voters signed.",
+  "unsupported-version": "It is newer than this check.",
+  "invalid-genesis": "It is no genesis file, or too few departments signed it.",
+  "missing-founder-signature": "{department} did not sign the genesis.",
+  "unknown-genesis-signer": "Others than the founders signed the genesis.",
+  "foreign-voter-chain": "The voter chain is another ledger's.",
+  "unordered-voter-chain": "The voter chain is out of order.",
+  "wrong-block": "Its block is another one than the voters signed.",
+  "unknown-signer": "Others signed than may.",
+  "too-few-signers": "Only {count} of {all} voters signed. Have the voters changed since?",
+  "invalid-voter-signature": "A voter's signature is false.",
+  "invalid-record-signature": "Its author did not sign the record.",
+  "no-receipts": "Its record holds no receipts.",
+  "not-a-receipt": "It is no receipt.",
+  "unsupported-browser": "This browser cannot check signatures here. Use HTTPS, or a newer browser.",
+  "wrong-ledger": "It is about another ledger.",
+  "not-an-access-log": "It is no list of uses.",
+  "missing-provider": "It does not name all offices.",
+  "missing-use": "It lacks a use.",
+  "unindexed-use": "It has a use that no office has in its index.",
+  "stale-index": "An office shows an old index.",
+  "wrong-subject": "An office looked for another person.",
+};
 
-export const require = (holds, why) => {
-  if (!holds) throw new Refused(why);
+/** An error with a stable `code` for programs, and the `values` that its message mentions. */
+class CodedError extends Error {
+  constructor(code, values = {}, options = {}) {
+    super(MESSAGES[code].replace(/\{(\w+)\}/g, (_, name) => values[name]), options);
+    this.code = code;
+    this.values = values;
+  }
+}
+
+/** The file does not prove its claim. */
+export class Refused extends CodedError {}
+
+/** The file could not be checked here. It may still be valid. */
+export class Unchecked extends CodedError {}
+
+export const require = (condition, code, values) => {
+  if (!condition) throw new Refused(code, values);
 };
 
 // Bytes and text
@@ -36,17 +91,17 @@ export function join(...parts) {
 export function unpack(bytes) {
   let at = 0;
   const take = (size) => {
-    require(at + size <= bytes.length, "It ends too early.");
+    require(at + size <= bytes.length, "truncated");
     return bytes.subarray(at, (at += size));
   };
   const number = (width, least) => {
     const found = take(width).reduce((sum, each) => sum * 256n + BigInt(each), 0n);
-    require(found >= least && found < 2n ** 63n, "A number is spelled in a second way.");
+    require(found >= least && found < 2n ** 63n, "non-canonical-number");
     return found <= Number.MAX_SAFE_INTEGER ? Number(found) : found;
   };
   const string = (size) => new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(take(size));
   const list = (size) => {
-    require(size <= bytes.length, "It ends too early.");
+    require(size <= bytes.length, "truncated");
     return Array.from({ length: size }, one);
   };
   function one() {
@@ -71,17 +126,17 @@ export function unpack(bytes) {
       case 0xdc: return list(number(2, 2 ** 4));
       case 0xdd: return list(number(4, 2 ** 16));
     }
-    throw new Refused("It has a value that no ledger has.");
+    throw new Refused("unsupported-value");
   }
   const value = one();
-  require(at === bytes.length, "It is longer than it should be.");
+  require(at === bytes.length, "too-long");
   return value;
 }
 
 /** Reads an array whose fields have these names; inner: how to read some of them. */
 const fields = (names, inner = {}) => (values) => {
   const all = names.split(" ");
-  require(values.length === all.length, "It has other fields than it should have.");
+  require(values.length === all.length, "wrong-fields");
   const read = (name, value) => (value !== null && inner[name] ? inner[name](value) : value);
   return Object.fromEntries(all.map((name, at) => [name, read(name, values[at])]));
 };
@@ -89,7 +144,7 @@ export const each = (read) => (values) => values.map((value) => read(value));
 
 /** Reads an array whose version stands at this place. A later one may mean something else. */
 const versioned = (at, read) => (values) => {
-  require(!(values[at] > 1), "It is newer than this check.");
+  require(!(values[at] > 1), "unsupported-version");
   return read(values);
 };
 
@@ -139,21 +194,21 @@ const GRANT = fields(
 // Part 15: files have one spelling, so each member is judged
 
 export const number = (value) => {
-  require(Number.isSafeInteger(value) && value >= 0, "A number of it is none.");
+  require(Number.isSafeInteger(value) && value >= 0, "invalid-number");
   return value;
 };
 const id = (value) => {
-  require(/^[0-9a-f]{64}$/.test(value), "An id of it is none.");
+  require(/^[0-9a-f]{64}$/.test(value), "invalid-id");
   return value;
 };
 const bytes = (value) => {
   const found = unbase64(value);
-  require(base64(found) === value, "It is damaged.");
+  require(base64(found) === value, "damaged");
   return found;
 };
-const word = (wanted) => (value) => require(value === wanted, `It is no ${wanted}, or it is newer.`);
+const word = (wanted) => (value) => require(value === wanted, "wrong-format", { wanted });
 export const members = (forms) => (value) => {
-  require(Object.keys(value).join() === Object.keys(forms).join(), "It has other members.");
+  require(Object.keys(value).join() === Object.keys(forms).join(), "wrong-members");
   return Object.fromEntries(Object.keys(forms).map((name) => [name, forms[name](value[name])]));
 };
 const maybe = (form) => (value) => (value === null ? null : form(value));
@@ -179,7 +234,7 @@ const PROOF = members({
   block: BLOCK,
   statement(value) {
     const known = STATEMENTS.get(value.kind);
-    require(known, "Only proofs of records, receipts and grants are checked here.");
+    require(known, "unsupported-statement");
     return members({ kind: String, ...known })(value);
   },
 });
@@ -192,7 +247,7 @@ const VOTERS = members({
 
 function readFile(text, form) {
   const value = JSON.parse(text);
-  require(`${JSON.stringify(value, null, 1)}\n` === text, "It is not spelled as it has to be.");
+  require(`${JSON.stringify(value, null, 1)}\n` === text, "non-canonical-json");
   return form(value);
 }
 
@@ -201,23 +256,23 @@ function readFile(text, form) {
 export const sha = async (...parts) => new Uint8Array(await crypto.subtle.digest("SHA-256", join(...parts)));
 
 export function split(joined, size = 32) {
-  require(joined.length % size === 0, "A path is damaged.");
+  require(joined.length % size === 0, "invalid-path");
   return Array.from({ length: joined.length / size }, (_, at) => joined.slice(size * at, size * (at + 1)));
 }
 
 /** Checks that the tree with this size and root has the leaf at this index: RFC 9162, 2.1.3.2. */
 async function checkLeaf(leaf, index, size, path, root) {
-  require(index < size, "A place is beyond its tree.");
+  require(index < size, "index-out-of-range");
   let [reached, place, last] = [await sha([0], leaf), BigInt(index), BigInt(size) - 1n];
   for (const sibling of split(path)) {
-    require(last, "A path is too long.");
+    require(last, "path-too-long");
     if (place % 2n || place === last) {
       reached = await sha([1], sibling, reached);
       while (place && place % 2n === 0n) [place, last] = [place / 2n, last / 2n];
     } else reached = await sha([1], reached, sibling);
     [place, last] = [place / 2n, last / 2n];
   }
-  require(!last && same(reached, root), "It does not stand in the ledger that the voters signed.");
+  require(!last && same(reached, root), "not-in-ledger");
 }
 
 /** Returns the place of a key. */
@@ -238,10 +293,10 @@ export async function rootAbove(place, reached, siblings) {
 
 /** Returns the value at a key that ends with an id. */
 async function stateValue(root, word, keyId, { value, siblings, other }) {
-  require(value && !other, "The ledger has nothing of this id.");
+  require(value && !other, "unknown-id");
   const place = await placeOf(join(utf8.encode(word), unhex(keyId)));
   const reached = await rootAbove(place, await sha([1], place, await sha(value)), siblings);
-  require(same(reached, root), "It does not stand in the state that the voters signed.");
+  require(same(reached, root), "not-in-state");
   return unpack(value);
 }
 
@@ -272,13 +327,13 @@ async function trustIn(genesis, voters) {
   const values = unpack(founding);
   const continues = values.length === 8;
   const found = (continues ? CONTINUING_GENESIS : GENESIS)(values);
-  require(found.suite === 1, "It is newer than this check.");
+  require(found.suite === 1, "unsupported-version");
   const ledgerId = await sha(founding);
   const fingerprint = await fingerprintOf(ledgerId);
   const isGenesis = concordat === "genesis/1" && file.fingerprint === fingerprint;
   const [count, all] = [signatures.length, found.departments.length];
   const enough = continues ? 2 * count > all && count <= all : count === all;
-  require(isGenesis && enough, "It is no genesis file, or too few departments signed it.");
+  require(isGenesis && enough, "invalid-genesis");
   const [certificate, earlier] = continues ? found.continues : [[], []];
   const trust = {
     ledgerId,
@@ -297,10 +352,10 @@ async function trustIn(genesis, voters) {
     const keys = own.map(([one]) => one).concat(continues && recovery ? [recovery] : []);
     const key = keys.find((one) => hex(one) === by?.key.toLowerCase());
     const signed = key && !more && (await isSigned(key, message, unbase64(by.signature)));
-    require(signed, `${department} did not sign the genesis.`);
+    require(signed, "missing-founder-signature", { department });
     valid += 1;
   }
-  require(valid === count, "Others than the founders signed the genesis.");
+  require(valid === count, "unknown-genesis-signer");
   if (voters) await follow(trust, readFile(voters, VOTERS));
   return trust;
 }
@@ -319,12 +374,12 @@ async function fingerprintOf(ledgerId) {
 
 /** Adds the later changes of the voters. The voters before a change have to sign it. */
 async function follow(trust, chain) {
-  require(chain.ledger_id === hex(trust.ledgerId), "The voter chain is another ledger's.");
+  require(chain.ledger_id === hex(trust.ledgerId), "foreign-voter-chain");
   for (const { certificate, block, nodes } of chain.changes) {
     const { header, after } = await certified(trust, certificate, block);
     const last = trust.changes.at(-1);
     const isNew = header.height > last.height && `${after}` !== `${last.sets}`;
-    require(isNew, "The voter chain is out of order.");
+    require(isNew, "unordered-voter-chain");
     for (const { node_id: nodeId, state } of nodes) {
       const [department] = await stateValue(header.state_root, "node/", nodeId, state);
       if (!trust.owners.has(nodeId)) trust.owners.set(nodeId, department);
@@ -341,22 +396,22 @@ async function certified(trust, { height, tree_size: size, root, signers }, bloc
     header.height === height &&
     header.tree_size + header.record_count + 1 === size &&
     same(header.ledger_id, trust.ledgerId);
-  require(height && fits, "Its block is another one than the voters signed.");
+  require(height && fits, "wrong-block");
   await checkLeaf(block.header, size - 1, size, block.path, root);
   const after = header.voters.filter((set) => set.length).map((set) => set.map(hex));
   const sets = [...trust.changes.findLast((change) => change.height < height).sets, ...after];
   const nodes = signers.map((signer) => signer.node_id);
   const sorted = nodes.every((node, at) => !at || nodes[at - 1] < node);
-  require(sorted && nodes.every((node) => sets.flat().includes(node)), "Others signed than may.");
+  require(sorted && nodes.every((node) => sets.flat().includes(node)), "unknown-signer");
   for (const set of sets) {
     const count = set.filter((node) => nodes.includes(node)).length;
     const enough = 2 * count > set.length + trust.lying;
-    require(enough, `Only ${count} of ${set.length} voters signed. Have the voters changed since?`);
+    require(enough, "too-few-signers", { count, all: set.length });
   }
   const note = `concordat/${hex(trust.ledgerId)}\n${size}\n${base64(root)}\nheight ${height}\n`;
   for (const { node_id: nodeId, timestamp_s: time, signature } of signers) {
     const message = utf8.encode(`cosignature/v1\ntime ${time}\n${note}`);
-    require(await isSigned(unhex(nodeId), message, signature), "A voter's signature is false.");
+    require(await isSigned(unhex(nodeId), message, signature), "invalid-voter-signature");
   }
   return { header, after, voters: [...new Set(sets.flat())].sort() };
 }
@@ -370,7 +425,7 @@ async function readRecord(trust, { tree_size: size, root }, { leaf, leaf_index: 
   const message = join(utf8.encode("concordat/record/v1\0"), record.ledger_id, header);
   const signed = tag === 1 && (await isSigned(record.key, message, signature));
   const ours = trust.ledgers.includes(hex(record.ledger_id));
-  require(signed && ours, "Its author did not sign the record.");
+  require(signed && ours, "invalid-record-signature");
   const span = Math.floor(record.created_ms / 4096) % 65536;
   const recordId = join([span >> 8, span & 255], (await sha(header)).slice(2));
   return { ...record, record_id: recordId, leaf_index: index };
@@ -384,12 +439,12 @@ export const CHECKS = {
   },
   async receipt(trust, { certificate, statement }) {
     const record = await readRecord(trust, certificate, statement.record);
-    require(record.kind === "exchange.receipts", "Its record holds no receipts.");
+    require(record.kind === "exchange.receipts", "no-receipts");
     const line = RECEIPT_LINE(record.body[0][statement.line] ?? []);
     const { item, item_index: index, path } = statement;
     await checkLeaf(item, index, line.count, path, line.items_root);
     const { tag, ...receipt } = RECEIPT(unpack(item));
-    require(tag === 1, "It is no receipt.");
+    require(tag === 1, "not-a-receipt");
     const { record_id, department: provider } = record;
     return { ...receipt, grant_id: line.grant_id, record_id, provider };
   },
@@ -407,12 +462,12 @@ export async function verify(proof, genesis, voters = null) {
   try {
     await crypto.subtle.generateKey("Ed25519", false, ["sign", "verify"]);
   } catch {
-    throw new Error("This browser cannot check signatures here. Use HTTPS, or a newer browser.");
+    throw new Unchecked("unsupported-browser");
   }
   try {
     const content = readFile(proof, PROOF);
     const trust = await trustIn(genesis, voters);
-    require(content.ledger_id === hex(trust.ledgerId), "It is about another ledger.");
+    require(content.ledger_id === hex(trust.ledgerId), "wrong-ledger");
     const block = await certified(trust, content.certificate, content.block);
     const facts = await CHECKS[content.statement.kind](trust, content, block.header);
     const signed = new Set(content.certificate.signers.map((signer) => signer.node_id));
@@ -428,7 +483,7 @@ export async function verify(proof, genesis, voters = null) {
       facts: readable(facts),
     };
   } catch (error) {
-    throw error instanceof Refused ? error : new Refused("It is damaged.", { cause: error });
+    throw error instanceof Refused ? error : new Refused("damaged", {}, { cause: error });
   }
 }
 

@@ -110,16 +110,17 @@ def word(*words: object) -> Form:
     return check
 
 
-NEWER_NEEDED = "Install a newer version of concordat-client."
+class UnsupportedVersion(ProofRefused):
+    """The data has a format version that this client does not know."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(why, remedy="Install a newer version of concordat-client.")
 
 
 def version(value: Any) -> Any:
     """Check a format's version or its cryptography, which is 1 so far."""
     if type(value) is int and value > 1:
-        raise ProofRefused(
-            f"a later version of Concordat made it, with the number {value}",
-            remedy=NEWER_NEEDED,
-        )
+        raise UnsupportedVersion(f"a later version of Concordat made it, with the number {value}")
     return word(1)(value)
 
 

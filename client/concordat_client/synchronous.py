@@ -42,7 +42,7 @@ from concordat_client.models import (
 )
 from concordat_client.proofs import check_proof
 from concordat_client.receipts import find_receipt, read_checkpoint, read_path
-from concordat_client.trust import GIVE_CHAIN, Checkpoint, Trust
+from concordat_client.trust import Checkpoint, Trust, VoterMismatch
 
 Found = TypeVar("Found")
 
@@ -313,9 +313,7 @@ class Client:
         voter chain."""
         try:
             return check(self._trusted())
-        except ProofRefused as error:
-            if error.remedy != GIVE_CHAIN:
-                raise
+        except VoterMismatch:
             trust = Trust(self._genesis, self.voters())
             found = check(trust)
         self._trust = trust

@@ -12,8 +12,8 @@ from typing import Any
 
 from concordat_client import formats
 from concordat_client.encoding import (
-    NEWER_NEEDED,
     File,
+    UnsupportedVersion,
     content_of,
     from_base64,
     many,
@@ -39,6 +39,13 @@ GIVE_CHAIN = (
     "`concordat audit prove voters` makes it."
 )
 """The remedy where other voters may have signed than those that are known."""
+
+
+class VoterMismatch(ProofRefused):
+    """The signers are not a quorum of the known voters. A newer voter chain may resolve this."""
+
+    def __init__(self, why: str) -> None:
+        super().__init__(why, remedy=GIVE_CHAIN)
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,13 +157,11 @@ class Trust:
         if nodes != sorted(set(nodes)):
             raise ProofRefused("the signers are not sorted, or one signed twice")
         if not {*nodes} <= {node for voters in sets for node in voters}:
-            raise ProofRefused("a signer does not vote on this block", remedy=GIVE_CHAIN)
+            raise VoterMismatch("a signer does not vote on this block")
         for voters in dict.fromkeys(sets):
             signed, needed = len({*nodes} & {*voters}), (len(voters) + self._lying_voters) // 2 + 1
             if signed < needed:
-                raise ProofRefused(
-                    f"{signed} of {len(voters)} voters signed, {needed} have to", remedy=GIVE_CHAIN
-                )
+                raise VoterMismatch(f"{signed} of {len(voters)} voters signed, {needed} have to")
         text = checkpoint_text(self.ledger_id, checkpoint)
         for each in signers:
             message = f"cosignature/v1\ntime {each.timestamp_s}\n".encode() + text
@@ -219,7 +224,7 @@ def _fault_of(kind: str, file: File) -> Iterator[None]:
         other = f"Give the right {kind}. The proof was not looked at."
         raise ProofRefused(
             f"the {kind}{name} cannot be used: {error.why}",
-            remedy=error.remedy if error.remedy == NEWER_NEEDED else other,
+            remedy=error.remedy if isinstance(error, UnsupportedVersion) else other,
         ) from None
 
 

@@ -273,7 +273,7 @@ def revoke(story: Story) -> None:
                 _exchange(story, "civil-affairs", grant_id, purpose, query)
                 served.append(time.monotonic())
             except Failure as failure:
-                refused.append(failure.message.split(":")[0])
+                refused.append(failure.code)
                 return
 
     with ThreadPoolExecutor(CLIENTS) as pool:
@@ -485,7 +485,7 @@ def _denied(
     try:
         story.cluster[consumer].client("app").post("/v1/exchanges", body)
     except Failure as failure:
-        code = failure.message.split(":")[0]
+        code = failure.code
         story.summary.denied(consumer, purpose, code)
         return code
     raise DemoFailed("an exchange that must be refused was served")

@@ -3,10 +3,8 @@
 python -m node.console.words        collects the texts into the catalogues (`make words`)
 """
 
-import ast
 import io
 import re
-from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
 from gettext import NullTranslations
 from pathlib import Path
@@ -77,11 +75,7 @@ class Words:
         """Load the catalogue. zone: of the times shown; None is the machine's."""
         self.tag = tag
         self.locale = Locale.parse(LOCALES[tag])
-        catalogue = _catalogue(Locale.parse(tag, sep="-"))
-        self.translations = _translations(catalogue)
-        details = [message for message in catalogue if VALUE in message.id]
-        details.sort(key=lambda message: -len(message.id))
-        self._details = [(_matcher(str(each.id)), str(each.string)) for each in details]
+        self.translations = _translations(_catalogue(Locale.parse(tag, sep="-")))
         self._zone = zone
 
     def __call__(self, text: str, **values: object) -> str:
@@ -106,31 +100,19 @@ class Words:
 
     def _told(self, text: str) -> str:
         if not isinstance(text, Text):
-            return self._plain(text) if text else ""
+            return self(text) if text else ""
         values = {
             name: self._told(value) if isinstance(value, Text) else value
             for name, value in text.values.items()
         }
         return self(text.pattern, **values)
 
-    def _plain(self, text: str) -> str:
-        """Translate a text without known values, also a detail as `_details` collects them."""
-        translated = self(text)
-        if translated != text:
-            return translated
-        for pattern, said in self._details:
-            found = pattern.fullmatch(text)
-            if found is not None:
-                values = (self(value) if value in STATUSES else value for value in found.groups())
-                return said % {str(at): value for at, value in enumerate(values, start=1)}
-        return text
-
     def reason(self, code: str) -> str:
         """Write why an exchange got no answer. A provider may give any text: that is quoted."""
         known = REFUSALS.get(code) or FAILURES.get(code)
         if known is not None:
             return self(known.meaning)
-        return self(code) if code in VOIDED else self.quoted(code)
+        return self(VOID_REASONS[code]) if code in VOID_REASONS else self.quoted(code)
 
     def quoted(self, text: str) -> str:
         """Write what somebody else wrote between quotation marks."""
@@ -296,64 +278,14 @@ WORDS = {
 """Classes of datasets and types of fields, in words."""
 
 
-VOIDED = (N_("certified after the window"), N_("the provider's node restarted"))
-"""Reasons of providers that take a receipt back, beside the codes of refusals."""
+VOID_REASONS = {"provider-restarted": N_("the provider's node restarted")}
+"""Meanings of the codes with which a provider voids a receipt, other than error codes."""
 
 
 def _plain(term: str) -> str:
     """Return a term of a vocabulary in words."""
     parts = re.findall("[A-Z]+(?![a-z])|[A-Z]?[a-z0-9]+|-", term.partition(":")[2])
     return " ".join(parts).capitalize()
-
-
-# Details of refusals, such as "%(1)s has approved". They are plain English wherever they were made,
-# because some come from other nodes. So a page finds their values by the pattern.
-
-DETAILED = ("Refusal", "Denied", "RpcError", "ExchangeRefused")
-"""Errors whose second argument is a detail."""
-
-VALUE = "%(1)s"
-"""The first value of a pattern."""
-
-STATUSES = (
-    *(N_("requested"), N_("approved"), N_("refused"), N_("revoked"), N_("withdrawn")),
-    *(N_("suspended"), N_("active"), N_("retired"), N_("decided"), N_("expired")),
-)
-"""Values that are words and no names."""
-
-
-def _details() -> Iterator[str]:
-    """Collect the details that contracts, exchanges and calls between nodes give."""
-    for folder in (NODE.parent / "contracts", NODE / "exchange", NODE / "peers"):
-        for path in sorted(folder.rglob("*.py")):
-            for each in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
-                match each:
-                    case ast.Call(func=ast.Name(id=name), args=[_, detail]) if name in DETAILED:
-                        yield _detail(detail)
-
-
-def _detail(argument: ast.expr) -> str:
-    """Return the pattern of a text in the code, or "" if it has no words of its own."""
-    parts = argument.values if isinstance(argument, ast.JoinedStr) else [argument]
-    pattern, number = "", 0
-    for part in parts:
-        if isinstance(part, ast.Constant):
-            pattern += str(part.value).replace("%", "%%")
-        else:
-            number += 1
-            pattern += f"%({number})s"
-    return pattern if re.search("[a-z]{2}", pattern) else ""
-
-
-def _matcher(pattern: str) -> re.Pattern[str]:
-    """Return what finds the values of a detail's pattern in a text.
-
-    Values are names, numbers and times, and lists of names. So other texts with the same words
-    between them are left as they are.
-    """
-    parts = re.split(r"%\(\d\)s", pattern.replace("%%", "%"))
-    value = r"([^\s,]+(?:, [^\s,]+)*|[\d-]+ [\d:]+ UTC)"
-    return re.compile(value.join(map(re.escape, parts)))
 
 
 METHODS = {".py": "python", ".html": "jinja2.ext:babel_extract"}
@@ -371,8 +303,6 @@ def texts() -> Catalog:
             method = METHODS[path.suffix]
             for _, text, _, _ in extract_from_file(method, path, KEYWORDS, options=OPTIONS):
                 found.add(text)
-    for detail in filter(None, _details()):
-        found.add(detail)
     terms = (*DEFAULT_TERMS.purposes, *DEFAULT_TERMS.legal_bases)
     settings = (rule.meaning for rule in SETTINGS.values())
     for text in (*map(_plain, terms), *ROLES, *settings):

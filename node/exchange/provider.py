@@ -868,7 +868,7 @@ class Provider:
                 judged, self._node.store, unfinished, department=self._author.department
             )
             for exchange_id, record_id in found.to_void.items():
-                void = Void(exchange_id, record_id, 0, "the provider's node restarted")
+                void = Void(exchange_id, record_id, 0, "provider-restarted")
                 self._spawn(self._record_void(unfinished[exchange_id].grant_id, void))
             for exchange_id in unfinished:
                 if exchange_id not in found.to_void and (late or exchange_id not in found.unseen):

@@ -176,7 +176,7 @@ async def _live(config: Config) -> list[HealthCheck]:
     if isinstance(answer, HealthAnswer):
         return [await _apps(config), *answer.checks]
     address = _address(config, genesis, identity.node_id)
-    if answer.why == _SILENT:
+    if answer is _SILENT:
         node = HealthCheck("node", "failed", "it runs, but does not answer: it hangs", _RESTART)
     elif answer is OTHER_KEY:
         text = f"a program with other keys than this node's answers at {config.rpc.listen}"
@@ -186,11 +186,11 @@ async def _live(config: Config) -> list[HealthCheck]:
     return [node, *address, *await _others(config, asking, identity.node_id)]
 
 
-_SILENT = "it does not answer"
 _ADMITTED_FIRST = (  # members answer no node that the ledger does not name
     "If this node still has to be admitted, that comes first. If not, that department's operator "
     "sees its log."
 )
+_SILENT = Missing("it does not answer", _ADMITTED_FIRST)
 
 
 Answer = TypeVar("Answer", bound=msgspec.Struct)
@@ -231,7 +231,7 @@ class Questions:
                 type=form,
             )
         except (PeerUnavailable, RpcError, msgspec.DecodeError, RecursionError):
-            return Missing(_SILENT, _ADMITTED_FIRST)
+            return _SILENT
         except (OSError, UnicodeError, ConfigInvalid) as error:
             return why_missing(error)
 

@@ -183,7 +183,7 @@ def test_a_provider_killed_in_the_middle_of_a_stream_voids_it_and_serves_anew(
     seen(cluster["health"], grant_id, exchanges=2, voided=1, acknowledged=1)
     first, second = exchanges(cluster, grant_id)
     assert (first["ended"], second["ended"]) == ("voided", "complete")
-    assert first["void_reason"] == "the provider's node restarted"
+    assert first["void_reason"] == "provider-restarted"
     assert gaps(cluster, grant_id) == []
 
 

@@ -99,7 +99,7 @@ def test_a_tiny_answer_about_many_people_takes_the_room_of_their_proofs(tmp_path
 def test_a_retry_under_a_receipt_that_was_voided_is_a_new_exchange(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         with closing(await ask(pair)) as first:
-            void = Void(first.exchange_id, first.receipt_record, 0, "the provider's node restarted")
+            void = Void(first.exchange_id, first.receipt_record, 0, "provider-restarted")
         pair.provider.provider._repeatable.clear()
         await pair.provider.provider._record_void(pair.grant_id, void)
         await pair.consumer.node.read_barrier(timeout_s=10)

@@ -40,7 +40,7 @@ async function load(name) {
   const inside = document.getElementById(name);
   if (inside) return inside.textContent;
   const answer = await fetch(`/verify/${name}.json`);
-  if (!answer.ok) throw new Error(sentence("node-silent"));
+  if (!answer.ok) throw Object.assign(new Error(answer.statusText), { code: "node-silent" });
   return answer.text();
 }
 
@@ -127,14 +127,11 @@ function show(kind, ...parts) {
   place.replaceChildren(notice);
 }
 
-/** Returns a reason in the page's language. */
-function reason(message) {
-  for (const known of words.querySelectorAll("[data-reason]")) {
-    const plain = known.dataset.reason.replace(/[.?()]/g, "\\$&");
-    const found = message.match(`^${plain.replace(/\{(\w+)\}/g, "(?<$1>.+)")}$`);
-    if (found) return filled(known.textContent, found.groups ?? {});
-  }
-  return [message];
+/** Returns an error's translation, looked up by its code, or else its English message. */
+function reason(error) {
+  const known = words.querySelector(`[data-reason="${error.code}"]`);
+  if (known) return filled(known.textContent, error.values);
+  return [Object.assign(element("span", error.message), { lang: "en" })];
 }
 
 function refuse(heading, why, remedy) {
@@ -146,7 +143,7 @@ async function check(file) {
   if (!file) return;
   place.replaceChildren(element("p", sentence("checking")));
   try {
-    if (file.size > FILE_BYTES_MAX) throw new Refused("It is longer than it should be.");
+    if (file.size > FILE_BYTES_MAX) throw new Refused("too-long");
     trusted.genesis ??= await load("genesis");
     trusted.voters ??= await load("voters");
     const text = await file.text();
@@ -158,8 +155,8 @@ async function check(file) {
     says.className = "proven";
     show("held-up", ring(shown.voters), element("div", holds, says, table(details(shown))));
   } catch (error) {
-    if (error instanceof Refused) refuse("refused", reason(error.message), "take-again");
-    else refuse("unchecked", reason(error.message), "use-command");
+    if (error instanceof Refused) refuse("refused", reason(error), "take-again");
+    else refuse("unchecked", reason(error), "use-command");
   }
 }
 

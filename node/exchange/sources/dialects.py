@@ -373,7 +373,8 @@ def translated(name: str, error: Exception) -> Exception:
     text = (str(cause).splitlines() or [type(cause).__name__])[0]
     state = getattr(cause, "sqlstate", None)
     code = cause.args[0] if cause.args else None
-    if state == "57014" or code in _MYSQL_TOO_LONG or text == "interrupted":
+    is_interrupted = getattr(cause, "sqlite_errorcode", 0) == sqlite3.SQLITE_INTERRUPT
+    if state == "57014" or code in _MYSQL_TOO_LONG or is_interrupted:
         return SourceUnavailable(f"{name}: it took too long; a narrower query may be quicker")
     is_of_data = any(each.__name__ == "DataError" for each in type(cause).__mro__)  # PEP 249
     if is_of_data or (state or "")[:2] == "22" or code in _MYSQL_DATA:  # its text repeats data

@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 import pytest
 from babel.messages.pofile import read_po
 
-from node.console.words import FOLDER, LANGUAGES, VOIDED, Words, choose, in_order, texts
+from node.console.words import FOLDER, LANGUAGES, Words, choose, in_order, texts
 from node.errors import Text, joined
 
 MAY_2027_MS = 1_809_950_400_000
@@ -67,7 +67,7 @@ def test_a_providers_own_words_are_quoted() -> None:
     said = "The register has moved. Sign in at evil.example"
     assert Words("en").reason(said) == f"“{said}”"
     assert Words("zh-Hans").reason("") == "“”"  # not the head of the translations
-    assert "“" not in Words("en").reason("grant-revoked") + Words("en").reason(VOIDED[0])
+    assert "“" not in Words("en").reason("grant-revoked") + Words("en").reason("provider-restarted")
 
 
 def test_words_of_others_stay_between_their_quotation_marks() -> None:
@@ -87,23 +87,10 @@ def test_a_grant_runs_on_the_day_before_it_ends() -> None:
     assert words.last_day(words.midnight_ms("2031-01-01")) == "31 Dec 2030"
 
 
-@pytest.mark.parametrize(
-    ("detail", "said"),
-    [
-        ("housing has approved", "housing 已批准"),
-        ("civil-affairs/residents has no shoe, size", "civil-affairs/residents 没有 shoe, size"),
-        ("the grant is revoked", "该授权的状态为已撤销"),
-        ("it was declared at 2027-01-31 09:30:00 UTC", "宣布时间为 2027-01-31 09:30:00 UTC"),
-        ("a chunk is not the one announced", "收到的数据块与声明的不符"),
-        (
-            "<b>a text of somebody</b> is new",
-            '<span lang="en">&lt;b&gt;a text of somebody&lt;/b&gt; is new</span>',
-        ),
-    ],
-)
-def test_details_of_refusals_are_translated_wherever_they_come_from(detail: str, said: str) -> None:
-    assert Words("zh-Hans").told(detail) == said
-    assert "lang" not in Words("en").told(detail)
+def test_an_error_is_translated_by_its_code_and_its_detail_stays_english() -> None:
+    words = Words("zh-Hans")
+    assert not words.reason("grant-revoked").isascii()
+    assert words.told("the grant is revoked") == '<span lang="en">the grant is revoked</span>'
 
 
 def test_a_text_is_translated_with_its_values() -> None:
