@@ -300,7 +300,7 @@ class Console:
             "departments": lambda names: visit._(", ").join(map(department, names)),
             "consortium": node_.genesis.genesis.title,
             "newest": node_.certificate,
-            "signed": partial(self._signer, view),
+            "signed": partial(self._signed, view),
             "elsewhere": sorted(node_.config.consoles.items()),
             "languages": LANGUAGES,
             "in_language": in_language,
