@@ -25,6 +25,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import NamedTuple
 
+from cachetools import LRUCache
+
 from audit.items import read_item
 from contracts.calendars import DAY_MS, MINUTE_MS
 from contracts.exchanges import (
@@ -44,7 +46,6 @@ from contracts.refusals import REFUSALS
 from contracts.registry import CONTRACTS
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader
-from ledger.bounded import Recent
 from ledger.records import Record
 
 COUNTED = ("exchange.", "grant.", "emergency.")
@@ -239,7 +240,7 @@ class Tallier:
         self._line_of = line_of
         self._time_of = time_of
         self._fields_of = fields_of
-        self._times: Recent[bytes, int] = Recent(TIMES_KEPT)
+        self._times: LRUCache[bytes, int] = LRUCache(TIMES_KEPT)
         self._counted = NewCounts()
 
     def take(self) -> NewCounts:
@@ -290,7 +291,7 @@ class Tallier:
         tally.people += sum(people)
         tally.people_most = max(tally.people_most, *people, 0)
         tally.receipt_ms += line.count * max(0, block.time_ms - record.header.created_ms)
-        self._times.put(record.record_id, block.time_ms)
+        self._times[record.record_id] = block.time_ms
         fields = self._fields_of(line.grant_id, line.version)
         tally.fields += line.count * len(fields)
         assert known is not None
@@ -330,7 +331,7 @@ class Tallier:
         if known is None:
             known = self._time_of(record_id)
             if known is not None:
-                self._times.put(record_id, known)
+                self._times[record_id] = known
         return known
 
     def _denials(

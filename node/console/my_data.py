@@ -13,9 +13,11 @@ import contextlib
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from threading import Lock
 from typing import Any, NamedTuple, TypeVar
 
 from anyio.to_thread import run_sync
+from cachetools import LRUCache
 
 from contracts.calendars import DAY_MS
 from contracts.catalog import Description, dataset, parse_description
@@ -54,6 +56,9 @@ COOKIE = "concordat-my-data"
 
 MAX_AGE_S = 60
 """How long ago a person may have signed in at the issuer. So most of SIGN_IN_MS is left to her."""
+
+CLIENTS_MAX = 100
+"""Limit of cached OpenID Connect clients. The ledger names few issuers at a time."""
 
 LISTS_MAX = 5_000
 LISTS_BYTES_MAX = 256 * 1024 * 1024
@@ -112,15 +117,15 @@ class Lists:
         self.questions = questions
         self._held: dict[str, HeldList] = {}
         self._shares: Kept[str, str] = Kept(count_max=LISTS_MAX, size_max=LISTS_BYTES_MAX)
-        self._clients: dict[Registered, OpenIdClient] = {}
+        self._clients: LRUCache[Registered, OpenIdClient] = LRUCache(CLIENTS_MAX)
+        self._clients_lock = Lock()
 
     def client(self, known: Registered) -> OpenIdClient:
         """Return this portal at an issuer."""
-        if known not in self._clients:
-            if len(self._clients) > 100:  # the ledger names few at a time
-                self._clients.clear()
-            self._clients[known] = OpenIdClient(known, self.signer)
-        return self._clients[known]
+        with self._clients_lock:
+            if known not in self._clients:
+                self._clients[known] = OpenIdClient(known, self.signer)
+            return self._clients[known]
 
     def keep(self, held: HeldList) -> None:
         """Keep a list, in place of the person's oldest if she has many. Raises Problem if there is

@@ -6,7 +6,7 @@ and a restart ends them all. A token's session ends with the token.
 
 import asyncio
 import secrets
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256
@@ -14,6 +14,7 @@ from threading import Lock
 from typing import Any, TypeVar
 
 import msgspec
+from cachetools import LRUCache
 from itsdangerous import BadData, Signer, URLSafeSerializer
 
 from node.http.service import Service
@@ -209,16 +210,14 @@ class Pauses:
 
     def __init__(self, sleep: Callable[[float], Any] = asyncio.sleep) -> None:
         """Begin without errors. sleep: a coroutine function that waits for some seconds."""
-        self._wrong: OrderedDict[str, int] = OrderedDict()
+        self._wrong: LRUCache[str, int] = LRUCache(self.ADDRESSES_MAX)
         self._paused = 0
         self._sleep = sleep
 
     async def wrong(self, address: str) -> None:
         """Pause after a wrong token from an address."""
-        tries = self._wrong.pop(address, 0) + 1
+        tries = self._wrong.get(address, 0) + 1
         self._wrong[address] = tries
-        if len(self._wrong) > self.ADDRESSES_MAX:
-            self._wrong.popitem(last=False)
         if self._paused >= self.PAUSED_MAX:
             return
         self._paused += 1

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 import structlog
+from cachetools import LRUCache
 
 from contracts.catalog import QueryRefused, dataset, named_subjects
 from contracts.consortium import member, serving, setting, speaks_for
@@ -30,7 +31,7 @@ from contracts.exchanges import (
 from contracts.grants import Grant, grant, standing, tags_key
 from contracts.limits import stepped, stepped_bytes
 from contracts.refusals import Refusal
-from ledger.bounded import Recent, Shares, first_to_go
+from ledger.bounded import Shares, first_to_go
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import exchange_request_statement
@@ -240,7 +241,7 @@ class Consumer:
             author=author,
             pause_s=lambda: ACKNOWLEDGE_PAUSE_S,
         )
-        self._acknowledged: Recent[bytes, bool] = Recent(ACKNOWLEDGED_MAX)
+        self._acknowledged: LRUCache[bytes, bool] = LRUCache(ACKNOWLEDGED_MAX)
         self._tasks: set[asyncio.Task[Any]] = set()
         self._kept: dict[bytes, tuple[Received, str, float]] = {}
         self._places: Shares[str] = Shares(node.config.limits.exchanges_in_flight_max)
@@ -671,7 +672,7 @@ class Consumer:
     ) -> None:
         """Acknowledge a retried exchange, unless the ledger has its acknowledgement already."""
         asked = attempt.asked
-        self._acknowledged.put(asked.exchange_id, True)
+        self._acknowledged[asked.exchange_id] = True
         found = await asyncio.to_thread(
             record_of,
             self._node.store,
@@ -688,7 +689,7 @@ class Consumer:
     ) -> asyncio.Future[Outcome]:
         """Acknowledge an exchange for the first time. Returns the outcome to come."""
         asked = attempt.asked
-        self._acknowledged.put(asked.exchange_id, True)
+        self._acknowledged[asked.exchange_id] = True
         item = encode(_acknowledgement(asked, receipt_record, receipt))
         return self._acknowledgements.add(asked.grant_id, item)
 

@@ -19,6 +19,7 @@ from functools import partial
 from typing import NamedTuple
 
 import structlog
+from cachetools import LRUCache
 
 from contracts.exchanges import (
     EXCHANGE_ID,
@@ -39,7 +40,6 @@ from contracts.registry import CONTRACTS
 from ledger import store_keys
 from ledger.attachments import items_root, parse_items
 from ledger.blocks import parse_any_leaf
-from ledger.bounded import Recent
 from ledger.codec import Format
 from ledger.errors import Malformed
 from ledger.records import Record, RecordLeaf, parse_leaf, record_of_leaf
@@ -395,8 +395,8 @@ class Lines:
     def __init__(self, node: Node, *, kind: str) -> None:
         self._node = node
         self._kind = kind
-        self._known: Recent[tuple[int, str], dict[tuple[bytes, bytes], ReceiptLine | Line]]
-        self._known = Recent(LINES_REMEMBERED_MAX)
+        self._known: LRUCache[tuple[int, str], dict[tuple[bytes, bytes], ReceiptLine | Line]]
+        self._known = LRUCache(LINES_REMEMBERED_MAX)
 
     def line(
         self, index: int, item: bytes, *, department: str, grant_id: bytes
@@ -409,7 +409,7 @@ class Lines:
         if known is None:
             found = _items_at(self._node, index, kind=self._kind, department=department)
             known = {(line.grant_id, data): line for line, data in found}
-            self._known.put((index, department), known)
+            self._known[index, department] = known
         return known.get((grant_id, item))
 
 

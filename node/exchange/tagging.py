@@ -17,11 +17,11 @@ from collections.abc import AsyncIterator, Sequence
 from hashlib import sha256
 
 import structlog
+from cachetools import LRUCache
 
 from contracts.consortium import member, serving
 from contracts.grants import Grant, grant, tags_key
 from contracts.subjects import SubjectsKey, proved_tag
-from ledger.bounded import Recent
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.types import Hash, PublicKey
@@ -80,7 +80,7 @@ class TagKeys:
         self._node = node
         self._author = author
         self._vault = vault
-        self._held: Recent[bytes, TagKey] = Recent(HELD_MAX)
+        self._held: LRUCache[bytes, TagKey] = LRUCache(HELD_MAX)
         self._finding: dict[bytes, asyncio.Task[TagKey]] = {}
 
     async def of(self, known: Grant) -> TagKey:
@@ -135,7 +135,7 @@ class TagKeys:
                 seed = self._vault.tag_key(public_key) or await self._fetched(public_key)
                 if seed is not None:
                     found = TagKey(grant_id, epoch, VrfKey(seed))
-                    self._held.put(grant_id, found)
+                    self._held[grant_id] = found
                     return found
                 log.warning("a key of subject tags is lost", grant=grant_id.hex(), epoch=epoch)
             await self._begin(grant_id, epoch + 1)
@@ -212,7 +212,7 @@ class CheckedTags:
     """A consumer's cache of tags whose proofs it has checked."""
 
     def __init__(self) -> None:
-        self._known: Recent[bytes, bytes] = Recent(CHECKED_MAX)
+        self._known: LRUCache[bytes, bytes] = LRUCache(CHECKED_MAX)
         self._thread = asyncio.Lock()
 
     async def of(
@@ -249,5 +249,5 @@ class CheckedTags:
             tag = known[name]
             if tag is None:
                 return None
-            self._known.put(name, tag)
+            self._known[name] = tag
         return [tag for name in names if (tag := known[name]) is not None]

@@ -30,11 +30,11 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 import msgspec
+from cachetools import LRUCache
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from contracts.subjects import TAG_BYTES, subject_tag, tag_of, tag_proof
-from ledger.bounded import Recent
 from ledger.records import Record, parse_record
 from ledger.vrf import VrfKey
 from node.errors import StoreMissing
@@ -299,7 +299,7 @@ class Vault:
         self._cipher = ChaCha20Poly1305(identity.derive("vault"))
         self._store = SideStore(path, if_damaged=IF_DAMAGED, alarms=alarms)
         self._writer = JointWriter(self._store.write)
-        self._asked: Recent[bytes, FieldsAsked] = Recent(GRANTS_KNOWN)
+        self._asked: LRUCache[bytes, FieldsAsked] = LRUCache(GRANTS_KNOWN)
 
     async def ready(self) -> None:
         """Prepare the vault for writes, and for reads on the event loop. Raises Unavailable."""
@@ -335,7 +335,7 @@ class Vault:
     def _begun(self, written: asyncio.Future[None]) -> None:
         """Forget in memory which fields were asked for, if that did not get to disk."""
         if not written.cancelled() and written.exception() is not None:
-            self._asked = Recent(GRANTS_KNOWN)
+            self._asked.clear()
 
     def fields_asked(self, grant_id: bytes) -> FieldsAsked | None:
         """Return which fields were asked for under a grant, or None if nobody asked. Blocks."""
@@ -355,7 +355,7 @@ class Vault:
         place = (begun.asked_ms, known.exchanges)
         first = {**dict.fromkeys(begun.entry.fields, place), **known.first}
         known = FieldsAsked(known.exchanges + 1, first)
-        self._asked.put(grant_id, known)
+        self._asked[grant_id] = known
         return known
 
     def end(self, exchange_id: bytes) -> None:

@@ -15,12 +15,12 @@ from typing import Annotated
 
 import anyio
 import anyio.to_thread
+from cachetools import LRUCache
 from fastapi import Header, Query, Request
 from starlette.responses import StreamingResponse
 
 from ledger import store_keys
 from ledger.blocks import parse_any_leaf
-from ledger.bounded import Recent
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.http.access import Reader, ServiceDep
@@ -72,7 +72,7 @@ class Steps:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._one_at_a_time = anyio.CapacityLimiter(1)
-        self._known: Recent[tuple[Position, str | None], asyncio.Task[EventStep]] = Recent(
+        self._known: LRUCache[tuple[Position, str | None], asyncio.Task[EventStep]] = LRUCache(
             STEPS_SHARED
         )
 
@@ -81,7 +81,7 @@ class Steps:
         task = self._known.get((position, kind))
         if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
             task = asyncio.create_task(self._read(position, kind))
-            self._known.put((position, kind), task)
+            self._known[position, kind] = task
         return await asyncio.shield(task)
 
     async def _read(self, position: Position, kind: str | None) -> EventStep:

@@ -31,6 +31,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import msgspec
+from cachetools import FIFOCache
 
 from contracts.consortium import check_genesis
 from contracts.state import setting_key
@@ -431,6 +432,11 @@ class Draft:
     items_root: bytes | None = None
 
 
+def _cache_cost(entry: tuple[bytes, Record]) -> int:
+    # The minimum cost makes the byte limit bound the number of entries as well.
+    return max(len(entry[1].attached or b""), REMEMBERED_BYTES_MAX // REMEMBERED_MAX)
+
+
 class Author:
     """A builder and signer of records, with this node's record key of a department.
 
@@ -455,8 +461,11 @@ class Author:
         self._valid_ms = valid_ms
         self._agreed_ms = valid_ms
         self._agreed_read_ms: int | None = None
-        self._built: dict[bytes, tuple[bytes, Record]] = {}
-        self._built_bytes = 0
+        # A retry of an evicted record builds another one with the same nonce. The ledger accepts
+        # only one of them.
+        self._built: FIFOCache[bytes, tuple[bytes, Record]] = FIFOCache(
+            REMEMBERED_BYTES_MAX, getsizeof=_cache_cost
+        )
 
     def build(self, draft: Draft, *, idempotency: tuple[str, str] | None = None) -> Record:
         """Build a signed record.
@@ -481,7 +490,7 @@ class Author:
             if self._still_counts(known[1].header):
                 return known[1]
         record = self._sign(draft, nonce)
-        self._remember(nonce, content, record)
+        self._built[nonce] = (content, record)
         return record
 
     def renew(self, record: Record) -> Record:
@@ -496,21 +505,6 @@ class Author:
 
     def _nonce(self, token: str, key: str) -> bytes:
         return self.identity.derive("nonce", token.encode(), key.encode())[:16]
-
-    def _remember(self, nonce: bytes, content: bytes, record: Record) -> None:
-        """Keep the newest records, within the limits.
-
-        A retry of a dropped record makes another one with the same nonce. The ledger accepts one of
-        them.
-        """
-        replaced = self._built.pop(nonce, None)
-        self._built_bytes += len(record.attached or b"")
-        self._built[nonce] = (content, record)
-        if replaced is not None:
-            self._built_bytes -= len(replaced[1].attached or b"")
-        while len(self._built) > REMEMBERED_MAX or self._built_bytes > REMEMBERED_BYTES_MAX:
-            _, oldest = self._built.pop(next(iter(self._built)))
-            self._built_bytes -= len(oldest.attached or b"")
 
     def _stored(self, nonce: bytes) -> Record | None:
         """Return the record in the ledger that used this nonce, or None."""

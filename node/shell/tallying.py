@@ -25,6 +25,7 @@ from threading import Event, Lock
 from typing import Generic, TypeVar
 
 import structlog
+from cachetools import LRUCache
 
 from audit.alerts import (
     DAY_HOURS,
@@ -58,7 +59,7 @@ from contracts.calendars import DAY_MS, MINUTE_MS, working_days
 from contracts.grants import Grant, grant
 from contracts.state import acts_list
 from ledger.blocks import BlockHeader, parse_block_header, reread_leaf
-from ledger.bounded import Recent, shared
+from ledger.bounded import shared
 from ledger.records import Record, parse_leaf, record_of_leaf
 from ledger.store_keys import (
     attached_key,
@@ -501,9 +502,9 @@ class TallyFile:
             known.execute("COMMIT")
         self._db = known
         self._offset_ms = offset_ms
-        self._lines: Recent[GrantNames, int] = Recent(LINES_KNOWN)
-        self._grants: Recent[bytes, GrantNames] = Recent(LINES_KNOWN)
-        self._fields: Recent[tuple[bytes, int], tuple[str, ...]] = Recent(LINES_KNOWN)
+        self._lines: LRUCache[GrantNames, int] = LRUCache(LINES_KNOWN)
+        self._grants: LRUCache[bytes, GrantNames] = LRUCache(LINES_KNOWN)
+        self._fields: LRUCache[tuple[bytes, int], tuple[str, ...]] = LRUCache(LINES_KNOWN)
         self._codes: dict[str, set[str]] = {}
         for provider, code in known.execute(
             "SELECT DISTINCT provider, code FROM codes JOIN lines USING (line)"
@@ -617,7 +618,7 @@ class TallyFile:
                 "SELECT line FROM lines WHERE grant_id = ? AND provider = ?",
                 (line.grant_id, line.provider),
             ).fetchone()
-            self._lines.put(line, number)
+            self._lines[line] = number
         return number
 
 
@@ -694,8 +695,8 @@ def _fields_then(view: StateView, known: Grant, version: int) -> tuple[str, ...]
 
 def _lookups(
     reader: StoreReader,
-    known: Recent[bytes, GrantNames],
-    known_fields: Recent[tuple[bytes, int], tuple[str, ...]],
+    known: LRUCache[bytes, GrantNames],
+    known_fields: LRUCache[tuple[bytes, int], tuple[str, ...]],
 ) -> tuple[
     Callable[[bytes], GrantNames | None],
     Callable[[bytes], int | None],
@@ -710,7 +711,7 @@ def _lookups(
             asked = found.request
             dataset = f"{asked.provider}/{asked.dataset}"
             line = GrantNames(grant_id.hex(), found.consumer, asked.provider, dataset)
-            known.put(grant_id, line)
+            known[grant_id] = line
         return line
 
     def time_of(record_id: bytes) -> int | None:
@@ -725,7 +726,7 @@ def _lookups(
             assert found is not None, "contracts take no receipt without a grant"
             is_newest = found.version == version
             fields = found.request.fields if is_newest else _fields_then(view, found, version)
-            known_fields.put((grant_id, version), fields)
+            known_fields[grant_id, version] = fields
         return fields
 
     return line_of, time_of, fields_of

@@ -120,7 +120,7 @@ def test_a_lost_key_begins_a_new_epoch_in_the_open(tmp_path: Path) -> None:
         provider.vault._store.write({}, [b"k" + first.prover.public_key])
         (await pair.exchange({"id_number": ADA})).close()
         assert known_to(provider, pair.grant_id).subjects_epoch == 1, "memory still had it"
-        provider.provider.tag_keys._held.put(pair.grant_id, TagKey(bytes(32), 0, first.prover))
+        provider.provider.tag_keys._held[pair.grant_id] = TagKey(bytes(32), 0, first.prover)
         (await pair.exchange({"id_number": ADA})).close()
         second = await provider.provider.tag_keys.of(known_to(provider, pair.grant_id))
         assert (first.epoch, second.epoch) == (1, 2)
@@ -178,18 +178,18 @@ def test_all_nodes_of_a_department_have_the_same_key(
             assert {(each.epoch, each.prover.public_key) for each in both} == {(1, public_key)}
             name = b"k" + public_key
             one.vault._store.write({}, [name])
-            keys[0]._held.put(grant_id, TagKey(grant_id, 0, both[0].prover))
+            keys[0]._held[grant_id] = TagKey(grant_id, 0, both[0].prover)
             known = known_to(one, grant_id)
             again = await keys[0].of(known)
             assert again.prover.public_key == public_key and one.vault.tag_key(public_key)
             one.vault._store.write({}, [name])
-            keys[0]._held.put(grant_id, TagKey(grant_id, 0, both[0].prover))
+            keys[0]._held[grant_id] = TagKey(grant_id, 0, both[0].prover)
             with monkeypatch.context() as hosted:  # by a node that does not serve this guest
                 hosted.setattr(tagging, "method_at", lambda *_: "tag-key/registry")
                 second = await keys[0].of(known)
             assert second.epoch == 2
             one.vault._store.write({}, [b"k" + second.prover.public_key])
-            keys[0]._held.put(grant_id, TagKey(grant_id, 0, both[0].prover))
+            keys[0]._held[grant_id] = TagKey(grant_id, 0, both[0].prover)
         with pytest.raises(RpcError, match="subjects-key-away"):
             await keys[0].of(known)
         assert known_to(one, grant_id).subjects_epoch == 2

@@ -17,10 +17,10 @@ from itertools import takewhile
 from typing import Any
 
 import sqlalchemy
+from cachetools import LRUCache
 from sqlalchemy import exc
 
 from contracts.catalog import Query, SourceField
-from ledger.bounded import Recent
 from node.exchange.sources import dialects
 from node.exchange.sources.dialects import Table, Test
 from node.exchange.sources.notation import TextColumns
@@ -93,7 +93,7 @@ class SqlSource(Source):
         self._text_columns = TextColumns(self._look)
         self._preparing = threading.Lock()
         self._table: Table | None = None
-        self._statements: Recent[_Form, _Statement] = Recent(STATEMENTS_MAX)
+        self._statements: LRUCache[_Form, _Statement] = LRUCache(STATEMENTS_MAX)
 
     def stream(
         self,
@@ -189,7 +189,7 @@ class SqlSource(Source):
                         self._schema,
                     )
                 if known is None or known.columns != table.columns:
-                    self._statements = Recent(STATEMENTS_MAX)
+                    self._statements = LRUCache(STATEMENTS_MAX)
                 self._table = table
             return table
 
@@ -238,7 +238,7 @@ class SqlSource(Source):
                 constants = {k: v for k, v in compiled.params.items() if v is not None}
                 order_of = None if places is None else tuple(places)
                 known = _Statement(str(compiled), constants, order_of)
-                self._statements.put(form, known)
+                self._statements[form] = known
         return known
 
     def _clause(self, names: Iterable[str]) -> sqlalchemy.TableClause:

@@ -144,4 +144,4 @@ def test_documents_of_remembered_records_are_limited_in_bytes(tmp_path: Path) ->
     for number in range(most + 5):
         given = Draft("dataset.publish", GrantApprove(bytes(32)), "clerk", document=document)
         made.build(given, idempotency=("app", f"{number}"))
-    assert len(made._built) == most and made._built_bytes == REMEMBERED_BYTES_MAX
+    assert len(made._built) == most and made._built.currsize == REMEMBERED_BYTES_MAX
