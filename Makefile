@@ -27,7 +27,7 @@ help: ## Say what the targets do
 setup: $(STAMP) ## Make .venv from requirements.lock
 
 $(STAMP): requirements.lock pyproject.toml client/pyproject.toml
-	@python="$$(bash .ci/python)" && "$$python" .ci/setup.py
+	@python="$$(bash scripts/find_python.sh)" && "$$python" scripts/create_venv.py
 
 # An environment whose Python is gone, or whose folder was moved, is made anew.
 ifeq ($(shell [ -x $(BIN)/python ] && grep -F "$$(pwd -P)/$(VENV)" $(VENV)/pyvenv.cfg),)
@@ -84,7 +84,7 @@ fuzz: $(STAMP) ## What peers may send, fuzzed with coverage (SECONDS=60, CORPUS=
 	PYTHONPATH=tests $(BIN)/python -m fuzz.peers -max_total_time=$(or $(SECONDS),60) -artifact_prefix=$(or $(CORPUS),/tmp)/ $(CORPUS)
 
 mutants: $(STAMP) ## Change the consensus core one thing at a time; the tests must notice (PATTERN="consensus.log*")
-	WORKERS=$(WORKERS) bash .ci/mutants $(PATTERN)
+	WORKERS=$(WORKERS) bash scripts/run_mutation_tests.sh $(PATTERN)
 
 $(PEERS): $(STAMP) tests/bench/requirements.txt
 	@if $(BIN)/python -m pip install -qq --no-deps --require-hashes -r tests/bench/requirements.txt; \
@@ -106,7 +106,7 @@ words: $(STAMP) ## Collect the texts of the pages for translation
 	$(BIN)/python -m node.console.words
 
 lock: ## Write the lock files anew from pyproject.toml (UPGRADE=1 takes the newest versions)
-	@bash .ci/lock
+	@bash scripts/update_lock_files.sh
 
 fmt: $(STAMP) ## Format the code
 	$(BIN)/ruff format .

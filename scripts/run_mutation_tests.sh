@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Changes one thing at a time in a package and asks whether a test notices (mutation testing).
-# Runs in a folder of its own, so that the checkout stays as it is.
-#   .ci/mutants [pattern ...]                  pattern: of mutants' names, as "consensus.leading*"
-#   PACKAGE=ledger .ci/mutants [pattern ...]   ledger/ by its unit tests and RFC 9162's vectors
-#   PACKAGE=audit .ci/mutants [pattern ...]    what audit/ judges by, by the unit tests of that
-# Prints how many were killed and the names of those that survived; MUTANTS names the folder, which
-# can be run again: what was decided is not decided again.
+# Runs mutation tests (mutmut) on a copy of one package, leaving the checkout unchanged.
+#
+# Usage: [PACKAGE=name] [MUTANTS=directory] scripts/run_mutation_tests.sh [pattern ...]
+#
+#   pattern   selects mutants by name, for example "consensus.log*"
+#   PACKAGE   consensus (default), ledger, or audit (its verification modules only)
+#   MUTANTS   working directory; reuse it to skip the mutants that were already tested
+#
+# Prints the number of killed mutants and the names of the survivors.
 set -euo pipefail
 root="$(cd "$(dirname "$0")/.." && pwd)"
 package="${PACKAGE:-consensus}"
@@ -13,7 +15,7 @@ case "$package" in
     consensus) helpers="tests/raft_cluster.py tests/paper/test_raft_*.py" ;;
     ledger) helpers="tests/builders.py tests/paper/test_rfc9162_vectors.py" ;;
     audit) helpers="tests/builders.py tests/branches.py tests/recorded.py tests/vectors" ;;
-    *) echo "no tests are known to judge $package alone" >&2; exit 2 ;;
+    *) echo "unsupported PACKAGE=$package: use consensus, ledger or audit" >&2; exit 2 ;;
 esac
 folder="${MUTANTS:-$(mktemp -d)}"
 mkdir -p "$folder/tests/unit" "$folder/tests/paper"
@@ -24,12 +26,12 @@ cp -r "$root/tests/unit/$package" "$folder/tests/unit/"
 only="[]"
 isolation=fork
 if [ "$package" = ledger ]; then
-    rm "$folder/tests/unit/ledger/test_vectors.py"  # which needs every other package too
+    rm "$folder/tests/unit/ledger/test_vectors.py"  # it imports all other packages
 elif [ "$package" = audit ]; then
-    isolation=forkserver  # LevelDB's thread does not survive a fork: no parent may have opened it
+    isolation=forkserver  # LevelDB's background thread does not survive a fork
     only='["audit/signed.py", "audit/evidence.py", "audit/blame.py", "audit/verify.py",
         "audit/segments.py", "audit/proofs/check.py", "audit/proofs/format.py"]'
-    # Those that ask running nodes or clusters are slow; those of other modules judge none of these.
+    # Keep only the tests that cover these modules and need no running node.
     for name in blame clocks_of_signers emergencies_listed forks progress proofs \
         proofs_public_formats proofs_refused proofs_timelines proofs_voters scratch signed verify \
         verify_voter_changes; do
@@ -47,7 +49,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
-# As in tests/conftest.py: a busy machine must not make a property fail, which would be a kill.
+# As in tests/conftest.py: a timeout on a busy machine must not count as a killed mutant.
 settings.register_profile(
     "mutants",
     database=None,
@@ -65,7 +67,7 @@ def shared() -> Path:
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Quick tests first: most mutants fail one of them."""
+    """Run fast tests first, since they kill most mutants."""
     if (stats := Path("mutmut-stats.json")).is_file():
         seconds = json.loads(stats.read_text())["duration_by_test"]
         items.sort(key=lambda item: seconds.get(item.nodeid, 0.0) > 0.1)
@@ -90,4 +92,4 @@ TOML
 cd "$folder"
 "$root/.venv/bin/mutmut" run --max-children "${WORKERS:-2}" "$@"
 "$root/.venv/bin/mutmut" results
-echo "in $folder"
+echo "Results are in $folder"

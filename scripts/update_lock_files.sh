@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Writes requirements.lock and those of docker/ anew from pyproject.toml, then asks whether every
-# package has a build for every system and Python that we support. Versions stay as they are where
-# pyproject.toml allows it; UPGRADE=1 takes the newest.
+# Regenerates requirements.lock and the lock files in docker/ from pyproject.toml, then checks that
+# every package has a wheel for each supported platform and Python version.
+# Pinned versions are kept where pyproject.toml allows; UPGRADE=1 selects the latest ones.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools="$(mktemp -d)"
 trap 'rm -rf "$tools"' EXIT
-python="$(bash .ci/python)"
+python="$(bash scripts/find_python.sh)"
 "$python" -m venv "$tools"
 "$tools/bin/pip" install --quiet uv
 export UV_PYTHON_DOWNLOADS=never
@@ -20,5 +20,5 @@ echo hatchling | lock --no-annotate -c requirements.lock - -o docker/build.lock
 for system in x86_64-unknown-linux-gnu:3.1{1,2,3,4} {aarch64-unknown-linux-gnu,aarch64-apple-darwin}:3.1{2,3,4}; do
     compile --no-deps --only-binary :all: --python-platform "${system%:*}" \
         --python-version "${system#*:}" requirements.lock > "$tools/$system"
-    echo "$system: $(grep -c == "$tools/$system") packages, all of them built"
+    echo "$system: $(grep -c == "$tools/$system") packages, all with wheels"
 done
