@@ -1,7 +1,7 @@
 """A city of 46 departments that have shared data for three weeks. Three of them run a node.
 
 The history is put into the nodes' stores (`bench.grown`), with the times at which it would have
-come. The nodes then go on with it. `python -m bench.pages` measures pages on it.
+come. The nodes then go on with it.
 """
 
 import os

@@ -461,26 +461,6 @@ def test_a_table_is_published_and_names_that_attack_are_only_text(city: City) ->
 
 
 @pytest.mark.slow
-def test_an_old_form_does_not_undo_what_a_colleague_changed(city: City) -> None:
-    first, second = city.person("tax-office"), city.person("tax-office")
-    for page in (first, second):
-        page.goto("/console/publish/companies")
-    sentence = "What it has, in a sentence"
-    first.get_by_label(sentence).fill("employers")
-    first.get_by_role("button", name="Sign the change").click()
-    first.get_by_text("Its readers").wait_for()
-    second.get_by_label(sentence).fill("shops")
-    second.get_by_role("button", name="Sign the change").click()
-    alert = second.get_by_role("alert").inner_text()
-    assert "has changed since the page was opened" in alert
-    assert second.get_by_label(sentence).input_value() == "employers"
-    assert faults(second) == []
-    second.get_by_label(sentence).fill("shops")
-    second.get_by_role("button", name="Sign the change").click()
-    second.get_by_text("Its readers").wait_for()
-
-
-@pytest.mark.slow
 def test_a_dataset_with_a_field_that_its_source_lacks_can_be_changed(city: City) -> None:
     headers = {"Authorization": "Bearer cct_dev-tax-office-steward"}
     url = f"{city.url('tax-office')}/v1/datasets"

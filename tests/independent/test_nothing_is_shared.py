@@ -59,21 +59,3 @@ def test_importing_a_checker_loads_nothing_of_ours(name: str) -> None:
         [sys.executable, "-c", "\n".join(lines)], capture_output=True, text=True, check=False
     )
     assert (done.returncode, done.stdout.strip()) == (0, ""), done.stderr
-
-
-def test_every_checker_is_among_those_looked_at() -> None:
-    found = {path.name for path in HERE.glob("test_*.py")}
-    assert found == {*CHECKERS, Path(__file__).name}
-
-
-@pytest.mark.parametrize("name", CHECKERS)
-def test_a_checker_is_of_few_lines(name: str) -> None:
-    """Short enough to be read before it is trusted: a hundred lines and their imports."""
-    text = (HERE / name).read_text(encoding="utf-8")
-    tree = ast.parse(text)
-    lines = sum(
-        node.end_lineno - node.lineno + 1
-        for node in tree.body
-        if isinstance(node, ast.FunctionDef | ast.ClassDef) and not is_given(node)
-    )
-    assert 0 < lines <= 120

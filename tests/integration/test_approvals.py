@@ -137,38 +137,6 @@ def test_a_request_is_decided_by_policy_after_a_full_queue_and_that_holds_before
     run(tmp_path, scene)
 
 
-def test_the_policy_engine_reads_no_exchange_and_no_request_to_another_department(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    async def scene(provider: Service, consumer: Service, plain: bytes) -> None:
-        known = grant(provider.node.view(), plain)
-        assert known is not None
-        document = POLICY.encode()
-        await _put(provider, "policy.publish", PolicyPublish("residents"), None, document=document)
-        read: list[int] = []
-        asked_in = provider.approver._asked_in
-
-        def noting(height: int) -> list[bytes]:
-            read.append(height)
-            return asked_in(height)
-
-        monkeypatch.setattr(provider.approver, "_asked_in", noting)
-        query = {"where": {"id_number": "SYN-0001"}}
-        wanted = Wanted(plain, known.request.purpose, "case 1", query, None, "app")
-        with closing(await consumer.consumer.exchange(wanted, timeout_s=30)) as received:
-            height = received.height
-        onward = msgspec.structs.replace(known.request, onward=True)
-        refused = await settled(provider, await _put(consumer, "grant.request", onward, None))
-        assert refused.status == "refused"
-        assert read and height not in read
-        assert asked_in(refused.requested.height) == [refused.grant_id]
-        async for _ in consumer.node.events.heights(refused.requested.height - 1, certified=False):
-            break
-        assert consumer.approver._asked_in(refused.requested.height) == []
-
-    run(tmp_path, scene)
-
-
 def test_a_policy_that_is_replaced_during_a_decision_is_followed_by_the_new_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

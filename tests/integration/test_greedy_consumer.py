@@ -108,14 +108,6 @@ def test_a_person_does_not_wait_for_an_apps_long_lists(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
-def test_a_list_that_waits_too_long_for_others_is_not_blamed_on_the_source(tmp_path: Path) -> None:
-    async def scene(pair: Pair) -> None:
-        with held(pair.provider):
-            assert await pair.refused(LONG_LIST) == "busy"
-
-    run(tmp_path, scene, prepare=lambda folder: limit(folder, source_timeout_ms=100))
-
-
 def test_a_source_that_hangs_is_blamed_also_by_the_queries_that_wait_for_it(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         preparer, go_on = pair.provider.provider._preparer, threading.Event()

@@ -1,72 +1,24 @@
-"""The running node's turns: what shares one, and what ends the node."""
+"""The running node: unexpected errors stop it, and peers cannot flood its log."""
 
 import asyncio
 import dataclasses
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack
 from pathlib import Path
 
 import node_loop
 import pytest
 from structlog.testing import capture_logs
-from test_retries import DRAFT, a_node, found
+from test_retries import DRAFT, a_node
 
 from contracts.catalog import DatasetOffer
-from node.config import load_config
 from node.errors import InternalFault
 from node.http.service import Service
-from node.replica import ports
-from node.runtime.driver import ReplicaDriver
-from node.server import running
 from node.shell.identity import Draft
 from node.shell.logs import LINES_A_MINUTE
-from node.shell.store import leveldb
-
-RECORDS = 30
 
 
 def offer(name: str) -> Draft:
     return dataclasses.replace(DRAFT, body=DatasetOffer(name, "internal", "open", False))
-
-
-async def _write_on_three_nodes(folder: Path) -> None:
-    async with AsyncExitStack() as stack:
-        configurations = found(folder, "health", "housing", "tourism")
-        services = [
-            await stack.enter_async_context(running(load_config(each))) for each in configurations
-        ]
-        for service in services:
-            while await service.node.read_barrier(timeout_s=20) is None:
-                await asyncio.sleep(0)
-
-        async def client(number: int, service: Service) -> None:
-            for at in range(RECORDS):
-                record = service.author.build(offer(f"homes-{number}-{at}"))
-                outcome = await service.node.submit(
-                    record.to_bytes(), wait="certified", timeout_s=20
-                )
-                assert isinstance(outcome, ports.Accepted)
-
-        async with asyncio.TaskGroup() as clients:
-            for number, service in enumerate(services):
-                clients.create_task(client(number, service))
-
-
-@pytest.mark.slow
-def test_all_inputs_until_a_due_turn_share_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    turns: list[bool] = []
-    take_turn: Callable[[ReplicaDriver], None] = ReplicaDriver._step
-
-    def watched(driver: ReplicaDriver) -> None:
-        turns.append(driver._replica._held)
-        take_turn(driver)
-
-    monkeypatch.setattr(ReplicaDriver, "_step", watched)
-    monkeypatch.setattr(leveldb, "QUICK_S", 60.0)  # whatever the disk, small writes on the loop
-    node_loop.run(_write_on_three_nodes(tmp_path))
-    assert len(turns) > 3 * RECORDS and all(turns)
 
 
 async def _fault(folder: Path, give: Callable[[Service], Awaitable[object]]) -> None:

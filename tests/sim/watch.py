@@ -54,7 +54,6 @@ from node.replica.messages import Cosignatures
 from node.replica.replica import Replica, ports
 from sim.disk import Disk
 
-FUTURE_MS_MAX = 2_000
 EVIDENCE_MAX = 64
 
 

@@ -37,7 +37,6 @@ from ledger.types import Height
 FLIPS_MAX = 600
 ROOT = Path(__file__).resolve().parents[3]
 
-HONEST = ("housing", "tourism")
 LIARS = ("civil-affairs", "health", "transport")
 
 

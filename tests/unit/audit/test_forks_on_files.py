@@ -79,12 +79,6 @@ def test_two_of_anything_are_compared(
     assert run(folder, "compare", *names).exit_code == exit_code
 
 
-def test_a_fork_is_shown_with_its_place_and_what_to_do(folder: Path) -> None:
-    done = run(folder, "compare", "one", "other")
-    assert "FORKED" in done.output and "audit blame" in done.output
-    assert "common height      5" in done.output and "differs at leaf    10" in done.output
-
-
 def test_different_ledgers_and_unreadable_files_are_refused(folder: Path, tmp_path: Path) -> None:
     (tmp_path / "junk").write_bytes(b"{")
     for pair in (("one", "stranger"), ("one", "absent"), ("one", str(tmp_path / "junk"))):

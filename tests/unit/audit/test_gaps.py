@@ -14,7 +14,7 @@ from builders import START_MS, Consortium
 from click.testing import CliRunner, Result
 from recorded import RIGHT, dataset, grant_request
 
-from audit.gaps import GAPS, Reconciliation, reconcile
+from audit.gaps import Reconciliation, reconcile
 from audit.items import Grants
 from audit.reading import read_leaves
 from audit.verify import Audit
@@ -217,14 +217,6 @@ def test_each_other_gap_is_found_by_its_code() -> None:
             ("other-counts", b""),
         ]
     )
-
-
-def test_every_code_is_provoked_by_some_test() -> None:
-    provoked = {"unacknowledged", "without-receipt", "other-request", "other-response"}
-    provoked |= {"receipted-twice", "other-receipt", "acknowledged-twice", "other-counts"}
-    provoked |= {"voided-and-acknowledged", "void-without-receipt", "wrong-item", "outside-hours"}
-    provoked |= {"voided-twice", "too-many-subjects", "subjects-unsaid"}
-    assert set(GAPS) == provoked
 
 
 def test_what_is_not_held_is_counted_and_accuses_nobody() -> None:

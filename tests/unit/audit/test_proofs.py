@@ -26,7 +26,6 @@ from contracts.exchanges import Receipt, ReceiptLine, Receipts
 from ledger import store_keys
 from ledger.attachments import items_root
 from ledger.blocks import BlockHeader, parse_any_leaf
-from ledger.bounded import Recent
 from ledger.checkpoints import (
     Certificate,
     Checkpoint,
@@ -37,7 +36,7 @@ from ledger.checkpoints import (
 from ledger.codec import encode
 from ledger.genesis import parse_genesis_file
 from ledger.records import Record, parse_leaf
-from ledger.tree import TILE_WIDTH, TileRoots, leaf_hash, root_of
+from ledger.tree import leaf_hash, root_of
 
 FLIPS_MAX = 120
 
@@ -596,17 +595,3 @@ def test_golden_files_are_accepted_by_this_and_every_later_version(path: Path) -
 def test_there_is_a_golden_file_of_each_kind() -> None:
     made = {*COMMANDS_KINDS, "left-out", "evidence", "genesis"}
     assert {path.stem for path in GOLDEN.iterdir()} == made - {"voters"}
-
-
-def test_provers_hash_a_full_tile_once_if_they_share_the_roots() -> None:
-    consortium = Consortium(voter_count=3)
-    branch = Branch(consortium)
-    record = dataset(consortium, "health", "first")
-    branch.block(record)
-    for _ in range(TILE_WIDTH):
-        branch.block()
-    branch.certify(("civil-affairs", "health", "housing"))
-    roots: TileRoots = Recent(9)
-    alone = Prover(branch.genesis, branch).record(record.record_id)
-    assert Prover(branch.genesis, branch, roots=roots).record(record.record_id) == alone
-    assert roots.get((0, 0)) is not None

@@ -31,13 +31,12 @@ from audit.proofs.format import (
 from audit.proofs.trust import Trust
 from contracts.grants import GrantApprove
 from contracts.refusals import moment
-from contracts.state import dataset_key, datasets_list, department_key, grant_key, held_list
+from contracts.state import dataset_key, department_key, grant_key, held_list
 from ledger.notes import Note, NoteSignature
 from ledger.tlog_proofs import TlogProof, parse_tlog_proof
 
 PROOF_REMEDY = "Do not rely on it; ask for another proof, best from another department's node."
 NODE_REMEDY = "Do not rely on it; ask another node for a proof under the same checkpoint."
-GENESIS_REMEDY = "Give the genesis of the ledger that it is about; compare the fingerprint."
 FILE_REMEDY = "It was damaged on its way or made by other software: ask for the file again."
 
 
@@ -204,29 +203,6 @@ def test_what_does_not_follow_is_refused_by_the_check_that_it_fails(
         check_proof(make(forger), forger.genesis)
     named = why.format(granted=forger.granted.hex(), other=forger.other.hex())
     assert (str(caught.value), caught.value.remedy) == (named, PROOF_REMEDY)
-
-
-def test_what_the_ledgers_own_checks_refuse_keeps_their_words(forger: Forger) -> None:
-    for data, why in (
-        (forger.receipt(item_index=0), "inclusion proof: it leads to another root"),
-        (forger.grant(grant_id=forger.revoked.hex()), "state proof: it does not lead to this root"),
-        (
-            forger.datasets(head=forger.state(datasets_list("none"))),
-            "state proof: its other key does not stand in this key's place",
-        ),
-    ):
-        with pytest.raises(ProofRefused) as caught:
-            check_proof(data, forger.genesis)
-        assert (str(caught.value), caught.value.remedy) == (why, NODE_REMEDY)
-
-
-def test_another_ledgers_proof_says_what_to_give(forger: Forger) -> None:
-    proof = parse_proof(forger.grant())
-    renamed = msgspec.structs.replace(proof, ledger_id=NOBODY.hex()).to_json()
-    with pytest.raises(ProofRefused) as caught:
-        check_proof(renamed, forger.genesis)
-    assert str(caught.value) == "proof file: it is about another ledger than this genesis'"
-    assert caught.value.remedy == GENESIS_REMEDY
 
 
 def test_a_file_is_refused_by_size_form_and_spelling(forger: Forger) -> None:

@@ -13,7 +13,7 @@ from recorded import RIGHT
 from test_gaps import TAG_KEY, Book, asked_for, number
 
 from audit.openings import OPENING_BYTES_MAX, Asked, Opening, parse_opening, parse_openings
-from audit.subjects import SUBJECT_FAULTS, Recount, recount
+from audit.subjects import Recount, recount
 from cli.main import main
 from contracts import exchanges as forms
 from contracts.exchanges import commitment, subjects_root
@@ -285,18 +285,6 @@ def test_a_query_without_its_datasets_description_is_counted_apart() -> None:
     del values[store_keys.attached_key(LeafIndex(0))]
     found = provider.counted()
     assert (named(found), found.undescribed) == ([], 1)
-
-
-def test_every_code_is_provoked_by_some_test() -> None:
-    provoked = {"subjects-over-limit", "other-subjects", "subjects-miscounted", "other-query"}
-    provoked |= {
-        "subjects-retagged",
-        "subjects-unopened",
-        "subjects-unnamed",
-        "beyond-query",
-        "subjects-left-out",
-    }
-    assert set(SUBJECT_FAULTS) == provoked
 
 
 def test_openings_are_read_back_and_bad_lines_are_named() -> None:

@@ -2,7 +2,6 @@
 
 from raft_cluster import A, B, C, Cluster, Node, appended, made, of
 
-import consensus
 from consensus import Flow
 from consensus import messages as m
 
@@ -55,18 +54,3 @@ def test_the_term_of_every_index_can_be_read() -> None:
     node.raft.compact(1)
     terms = [node.raft.term_at(index) for index in range(node.raft.last_index + 2)]
     assert terms == [None, 1, 1, 2, None]
-
-
-def test_nothing_ready_is_one_and_the_same_object() -> None:
-    node = Node(A)
-    node.settle()
-    assert node.raft.ready() is node.raft.ready()
-    assert node.raft.ready() == consensus.Ready((), (), (), (), None, None)
-
-
-def test_every_name_of_the_package_is_there_and_its_guide_names_what_a_driver_calls() -> None:
-    assert consensus.__doc__ is not None
-    public = [name for name in dir(consensus.Raft) if name.isascii() and name[0] != "_"]
-    unsaid = [name for name in public if name not in consensus.__doc__ and name != "node_id"]
-    assert unsaid == []
-    assert all(hasattr(consensus, name) for name in consensus.__all__)

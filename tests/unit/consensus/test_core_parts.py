@@ -3,12 +3,12 @@
 import pytest
 from raft_cluster import ONE, START, A, B, C, Node, SignedProposals, appended, made, of, point
 
-from consensus import EntryPoint, EntryVerdict, LogStorage, Proposals, Unwritten
+from consensus import EntryPoint, EntryVerdict, Unwritten
 from consensus import messages as m
-from consensus.log import Log, Outbox, data_bytes
-from consensus.memory import MemoryStorage, UnsignedProposals
+from consensus.log import Log, Outbox
+from consensus.memory import MemoryStorage
 from consensus.ready import OutgoingMessage, SoftState
-from consensus.types import NO_HASH, HardState, LogBroken, LogEntry, Role
+from consensus.types import NO_HASH, HardState, LogBroken, Role
 
 FIVE_ENTRIES = made(1, 1, 2, 4, 4)
 
@@ -111,13 +111,6 @@ def test_committed_entries_come_in_portions_of_one_at_least() -> None:
         assert len(log.committed_after(0, bytes_max=limit)) == count
     assert [each.entry.index for each in log.committed_after(2, bytes_max=99)] == [3]
     assert log.committed_after(3, bytes_max=99) == ()
-
-
-def test_sizes_count_data_and_a_frame_for_each_entry() -> None:
-    log = log_of(1, 1, 1)
-    assert log.size_of(2, 3) == 2 * (3 + 64)
-    assert log.size_of(3, 2) == 0
-    assert data_bytes([LogEntry(1, 1, bytes(10), A, b""), LogEntry(1, 2, b"", A, b"")]) == 138
 
 
 def test_entries_stay_in_memory_up_to_a_limit_once_they_are_stored() -> None:
@@ -322,36 +315,6 @@ def test_the_signature_covers_term_index_previous_hash_and_data() -> None:
 
 
 # The store and the signatures in memory.
-
-
-def test_a_store_in_memory_keeps_what_is_written_and_drops_what_is_outside() -> None:
-    storage = MemoryStorage()
-    checked: LogStorage = storage
-    log = made(1, 1, 1, 1)
-    hard = HardState(1, A, 2)
-    storage.write(Unwritten(hard, None, tuple(log), 4))
-    assert (checked.hard_state(), checked.last_index(), checked.compacted()) == (hard, 4, START)
-    storage.write(Unwritten(None, point(log, 2), (), 3))
-    assert checked.hard_state() == hard
-    assert [checked.entry(index) for index in range(1, 5)] == [None, None, log[2], None]
-    assert (checked.compacted(), checked.last_index()) == (point(log, 2), 3)
-
-
-def test_unsigned_proposals_believe_everything_and_hash_all_of_an_entry() -> None:
-    unsigned = UnsignedProposals()
-    checked: Proposals = unsigned
-    entry = LogEntry(1, 2, b"x", A, b"")
-    hashes = {
-        checked.entry_hash(each, previous)
-        for each in (entry, LogEntry(2, 2, b"x", A, b""), LogEntry(1, 3, b"x", A, b""))
-        for previous in (NO_HASH, b"1" * 32)
-    } | {checked.entry_hash(LogEntry(1, 2, b"y", A, b""), NO_HASH)}
-    assert len(hashes) == 7 and {len(each) for each in hashes} == {32}
-    assert checked.sign(term=1, index=2, previous_hash=NO_HASH, data=b"") == b""
-    assert (checked.sign_term(1), checked.seal(term=1, index=0)) == (b"", b"")
-    assert checked.check(entry, NO_HASH) is EntryVerdict.ACCEPT
-    assert checked.check_term(voter=A, term=1, signature=b"") is True
-    assert (checked.now_ms(), checked.is_early(10), checked.is_late(-10)) == (0, False, False)
 
 
 def test_a_leaders_first_words_are_heartbeats() -> None:

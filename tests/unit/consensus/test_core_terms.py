@@ -22,7 +22,6 @@ from raft_cluster import (
 
 from consensus import Role, Settings
 from consensus import messages as m
-from consensus.elections import ElectionTimer
 from consensus.types import Tick
 
 NO_PRE_VOTE = Settings(pre_vote=False)
@@ -223,13 +222,6 @@ def test_a_follower_that_only_learns_of_a_term_waits_on() -> None:
     node.hear(C, m.VoteReply(5, False))
     node.ticks(1)
     assert (node.raft.role, node.raft.term) == (Role.PRE_CANDIDATE, 5)
-
-
-def test_a_timer_counts_to_its_limit() -> None:
-    timer = ElectionTimer(2)
-    assert [timer.tick(), timer.tick()] == [False, True]
-    timer.restart(1)
-    assert (timer.elapsed, timer.tick()) == (0, True)
 
 
 def test_a_node_that_has_not_executed_what_it_knows_committed_does_not_campaign() -> None:

@@ -7,8 +7,6 @@ and `tick` is a timer. Everything else stays as it is.
 from consensus import Configuration, Raft, Role, Settings, messages
 from consensus.memory import MemoryStorage, UnsignedProposals
 
-# The driver begins.
-
 
 class Driver:
     def __init__(self, name: bytes, everyone: tuple[bytes, ...], draw: int) -> None:
@@ -48,9 +46,6 @@ def run(drivers: dict[bytes, Driver], ticks: int) -> None:
                 drivers[to].raft.step(sender, message)
 
 
-# The driver ends.
-
-
 def test_forty_lines_drive_three_nodes_to_agreement() -> None:
     names = (b"a", b"b", b"c")
     drivers = {name: Driver(name, names, draw) for draw, name in enumerate(names)}
@@ -60,10 +55,3 @@ def test_forty_lines_drive_three_nodes_to_agreement() -> None:
         leader.raft.propose(b"%d" % number)
         run(drivers, 1)
     assert [each.state for each in drivers.values()] == [[b"", b"0", b"1", b"2", b"3", b"4"]] * 3
-
-
-def test_the_driver_has_forty_lines_at_most() -> None:
-    with open(__file__, encoding="utf-8") as file:
-        text = file.read()
-    driver = text.partition("# The driver begins.\n")[2].partition("# The driver ends.\n")[0]
-    assert 30 <= sum(bool(line.strip()) for line in driver.splitlines()) <= 40

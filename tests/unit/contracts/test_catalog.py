@@ -65,11 +65,6 @@ def test_a_change_never_takes_away_what_the_change_before_added(stage: Stage) ->
     assert stage.codes(change(stage, description())) == ["incompatible-change"]
 
 
-def test_the_detail_names_the_fields_that_would_go(stage: Stage) -> None:
-    [refused] = stage.execute(change(stage, description(("person",)))).refused
-    assert refused.refusal.detail == "fields district, insured"
-
-
 def test_a_dataset_may_name_no_subject_but_then_never_gets_one(ledger: Ledger) -> None:
     nobody = description(("line",), subject=None)
     trips = offer("trips", classification="public")

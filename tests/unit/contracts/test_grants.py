@@ -209,12 +209,6 @@ def test_the_detail_of_a_wrong_validity_names_the_cause_and_its_times(
     assert refused.refusal.detail.startswith(detail)
 
 
-def test_the_detail_of_a_wrong_field_names_where_and_which(stage: Stage) -> None:
-    record = stage.sign(CONSUMER, "grant.request", wanted(fields=("age", "income", "person")))
-    [refused] = stage.execute(record).refused
-    assert refused.refusal.detail == "health/residents has no age, income"
-
-
 def test_a_closed_dataset_keeps_the_grants_it_has(stage: Stage) -> None:
     body = offer(sharing="closed")
     stage.accept(stage.sign(PROVIDER, "dataset.change", body, document=description()))

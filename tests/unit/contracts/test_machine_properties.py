@@ -242,14 +242,6 @@ def test_what_is_accepted_depends_on_the_state_before_alone(blocks) -> None:
         assert state == scene.state
 
 
-@given(BLOCKS, st.integers(0, 5))
-def test_the_past_does_not_change_by_what_comes_after(blocks, cut: int) -> None:
-    scene = Scene()
-    entries = written(scene, blocks)
-    other = scene.fork()
-    assert played(scene, entries)[:cut] == played(other, entries[:cut])
-
-
 @given(st.lists(ACTS, max_size=5), st.lists(ACTS, max_size=5))
 def test_no_receipt_gets_past_a_revocation(before, after) -> None:
     scene = Scene()

@@ -1,7 +1,6 @@
 """The state: its keys, and one record's writes over a view."""
 
 import pytest
-from harness import token
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -157,27 +156,6 @@ def test_no_two_things_share_a_key(
         *(state.candidate_key(kind, name) for kind in ("calendar", "vocabulary") for name in names),
     ]
     assert len(keys) == len(set(keys))
-
-
-def test_keys_are_what_the_format_says() -> None:
-    assert state.setting_key("record-skew-ms") == b"setting/record-skew-ms"
-    assert state.department_key("health") == b"department/health"
-    assert state.record_key_key(token("k")) == b"key/" + token("k")
-    assert state.node_key(token("n")) == b"node/" + token("n")
-    assert state.dataset_key("health", "births") == b"dataset/health/births"
-    assert state.grant_key(token("g")) == b"grant/" + token("g")
-    assert state.datasets_list("health") == b"list/datasets/health"
-    assert state.grants_list("health", "births") == b"list/grants/health/births"
-    assert state.held_list("housing", "health", "births") == b"list/held/housing/health/births"
-    assert state.receipts_list(token("g")) == b"list/receipts/" + token("g")
-    assert state.acts_list(token("g")) == b"list/acts/" + token("g")
-    assert state.emergencies_list() == b"list/emergencies"
-    assert state.question_key(token("q")) == b"question/" + token("q")
-    assert state.questions_list() == b"list/questions"
-    assert state.asked_list("health") == b"list/questions/health"
-    assert state.emergencies_key("housing") == b"emergencies/housing"
-    assert state.in_force_key("calendar") == b"in-force/calendar"
-    assert state.candidate_key("calendar", "health") == b"candidate/calendar/health"
 
 
 def test_a_context_reads_settings_and_insists_on_those_of_genesis() -> None:

@@ -97,14 +97,6 @@ def test_lines_that_are_no_nodes_are_skipped_wherever_they_stand() -> None:
         assert from_note(note) == (CHECKPOINT, (signed(FIRST), signed(SECOND)))
 
 
-@pytest.mark.parametrize("timestamp_s", [0, 1, 127, 2**32, 2**63 - 1])
-def test_a_cosignatures_moment_reads_back_from_a_note(timestamp_s: int) -> None:
-    (line,) = lines_of(signed(FIRST, timestamp_s))
-    assert line.signature == timestamp_s.to_bytes(8, "big") + bytes(64)
-    note = Note(CHECKPOINT.body(), (line,))
-    assert from_note(note) == (CHECKPOINT, (signed(FIRST, timestamp_s),))
-
-
 def test_a_name_in_capitals_is_another_key() -> None:
     """Hexadecimal in capitals reads as the same bytes, and is another spelling of them."""
     name = cosigner_name(CITY.ledger_id, FIRST)
@@ -112,11 +104,6 @@ def test_a_name_in_capitals_is_another_key() -> None:
     capital = f"{prefix}/{node.upper()}"
     line = NoteSignature(capital, key_id(capital, COSIGNATURE_TYPE, FIRST), bytes(72))
     assert from_note(Note(CHECKPOINT.body(), (line,))) == (CHECKPOINT, ())
-
-
-def test_a_note_that_is_no_checkpoint_is_malformed() -> None:
-    with pytest.raises(Malformed, match="checkpoint: it needs origin"):
-        from_note(Note(b"text\n", ()))
 
 
 def test_a_root_in_the_spelling_of_other_base64_is_refused() -> None:

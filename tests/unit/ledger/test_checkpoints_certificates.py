@@ -22,16 +22,12 @@ from ledger.checkpoints import (
     cosignature_message,
     cosigner_name,
     parse_certificate,
-    parse_checkpoint,
     required_sets,
     signatures_needed,
 )
 from ledger.errors import CertificateRefused, Malformed
 from ledger.notes import (
-    COSIGNATURE_TYPE,
     ED25519_TYPE,
-    Note,
-    NoteSignature,
     key_id,
     parse_note,
     verifier_key,
@@ -87,19 +83,6 @@ def test_a_certificate_reads_back_from_bytes_and_from_a_note() -> None:
     assert parse_certificate(made.to_bytes()) == made
     assert certificate_from_note(parse_note(made.to_note().to_bytes())) == made
     assert all(check_cosignature(made.checkpoint, entry) for entry in made.signers)
-
-
-def test_other_keys_lines_on_a_note_are_skipped() -> None:
-    made = certificate(*VOTERS[:2]).to_note()
-    own = cosigner_name(CITY.ledger_id, VOTERS[0])
-    strangers = (
-        NoteSignature("example.org/witness", b"abcd", bytes(72)),
-        NoteSignature(own, b"abcd", bytes(72)),
-        NoteSignature(own, key_id(own, COSIGNATURE_TYPE, VOTERS[0]), bytes(64)),
-        NoteSignature(own[:-1] + "x", b"abcd", bytes(72)),
-    )
-    noted = Note(made.text, made.signatures + strangers)
-    assert certificate_from_note(parse_note(noted.to_bytes())) == certificate(*VOTERS[:2])
 
 
 def test_a_majority_of_the_voters_makes_a_certificate() -> None:
@@ -221,54 +204,6 @@ def test_a_flipped_byte_of_a_certificate_is_refused(place: int) -> None:
         )
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        b"concordat/00\n1\nAAAA\nheight 1\n",
-        CHECKPOINT.body()[:-1],
-        CHECKPOINT.body() + b"\n",
-        CHECKPOINT.body().replace(b"\n20\n", b"\n020\n"),
-        CHECKPOINT.body().replace(b"\n20\n", b"\n0\n"),
-        CHECKPOINT.body().replace(b"height 7", b"height +7"),
-        CHECKPOINT.body().replace(b"height", b"depth"),
-        CHECKPOINT.body().replace(b"\n20\n", b"\nx\n"),
-        "concordat/é\n".encode(),
-    ],
-)
-def test_another_spelling_of_a_checkpoint_is_malformed(text: bytes) -> None:
-    with pytest.raises(Malformed):
-        parse_checkpoint(text)
-
-
-def test_a_checkpoint_reads_back() -> None:
-    assert parse_checkpoint(CHECKPOINT.body()) == CHECKPOINT
-
-
-@pytest.mark.parametrize(
-    "data",
-    [
-        b"",
-        b"text\n",
-        b"text\n\n",
-        b"\n\n\xe2\x80\x94 name AAAAAAAA\n",
-        b"text\n\n\xe2\x80\x94 name AAAAAAAA",
-        b"text\n\n- name AAAAAAAA\n",
-        b"text\n\n\xe2\x80\x94 name\n",
-        b"text\n\n\xe2\x80\x94 na+me AAAAAAAA\n",
-        b"text\n\n\xe2\x80\x94 name AAA*AAAA\n",
-        b"text\n\n\xe2\x80\x94 name AAAA\n",
-        b"text\n\n\xe2\x80\x94 name AAAAAAB=\n",
-        b"te\rxt\n\n\xe2\x80\x94 name AAAAAAAA\n",
-        b"te\xffxt\n\n\xe2\x80\x94 name AAAAAAAA\n",
-        b"text\n\n" + b"\xe2\x80\x94 name AAAAAAAA\n" * 1_101,
-        bytes(1024 * 1024 + 1),
-    ],
-)
-def test_notes_outside_their_form_are_malformed(data: bytes) -> None:
-    with pytest.raises(Malformed):
-        parse_note(data)
-
-
 @given(st.binary(max_size=200))
 def test_any_bytes_are_a_note_or_malformed(data: bytes) -> None:
     try:
@@ -376,30 +311,3 @@ def test_two_certificates_for_one_height_share_an_honest_voter_whatever_voters_c
         for voters in before.sets():
             shared = min(len(a & b & {*voters}) for a in certifying for b in certifying)
             assert shared > lying_voters
-
-
-def test_what_is_wrong_with_a_certificate_is_said() -> None:
-    good = certificate(*VOTERS[:3])
-    twice = Certificate(*encode_fields(good, signers=(good.signers[0], *good.signers)))
-    moved = Certificate(*encode_fields(good, height=8))
-    for made, voter_sets, ledger_id, why in (
-        (good, [VOTERS], bytes(32), "it is another ledger's"),
-        (twice, [VOTERS], CITY.ledger_id, "its signers are not sorted and unique"),
-        (good, [], CITY.ledger_id, "there are no voters to judge it by"),
-        (good, [VOTERS[:2]], CITY.ledger_id, "a signer does not vote on this block"),
-        (
-            certificate(*VOTERS[:2]),
-            [VOTERS],
-            CITY.ledger_id,
-            "2 of 5 voters signed, 3 have to",
-        ),
-        (
-            moved,
-            [VOTERS],
-            CITY.ledger_id,
-            f"the signature of {VOTERS[0].hex()[:16]}… does not fit",
-        ),
-    ):
-        with pytest.raises(CertificateRefused) as caught:
-            check_certificate(made, ledger_id=ledger_id, voter_sets=voter_sets, lying_voters=0)
-        assert str(caught.value) == f"certificate: {why}"

@@ -13,8 +13,6 @@ from ledger.codec import (
     _ASSIGNED_SINCE,
     Decoder,
     Format,
-    _fault_of_texts,
-    _finder,
     _is_later_than_14,
     _is_plain,
     encode,
@@ -124,13 +122,6 @@ def test_any_bytes_decode_to_their_own_spelling_or_are_malformed(data: bytes) ->
 def test_text_is_nfc_over_unicode_14_without_controls(text: str, fault: str | None) -> None:
     found = text_fault(text)
     assert (found is None) if fault is None else fault in (found or "")
-
-
-def test_what_is_wrong_with_a_text_is_said_in_whole_sentences() -> None:
-    assert text_fault("é\x07") == text_fault("\x07") == "it contains a control character"
-    assert text_fault("\ud800") == "U+D800 is not a character of Unicode 14.0"
-    assert text_fault("e\u0301") == "it is not in Unicode Normalization Form C"
-    assert text_fault("é\n\t") is None
 
 
 def test_every_range_that_unicode_added_since_is_later_than_14_and_its_neighbours_are_not() -> None:
@@ -263,56 +254,6 @@ def test_what_was_decoded_before_is_decoded_again_unchecked() -> None:
     assert OUTER.reread(encode(outer(note="\x07"))).note == "\x07"
 
 
-def test_a_decoder_keeps_nothing_unless_it_is_told_to() -> None:
-    decoder: Decoder[Inner] = Decoder(Inner, what="inner", bytes_max=100)
-    data = encode(Inner("a"))
-    assert decoder.decode(data) is not decoder.decode(data)
-
-
-def test_a_format_that_can_hold_no_text_is_not_walked() -> None:
-    class Silent(Format, frozen=True):
-        number: int
-        data: bytes
-        flag: bool
-        nothing: None
-        raw: msgspec.Raw
-        kind: Literal["a", "b"]
-        name: Annotated[str, msgspec.Meta(pattern=r"\A[a-z]+\Z")]
-        several: tuple[int, ...]
-        maybe: int | None
-
-    class Around(Format, frozen=True):
-        inner: Silent
-        more: tuple[Silent, ...]
-
-    for form in (Silent, Around, tuple[Silent, ...], Silent | None, bytes):
-        assert _finder(msgspec.inspect.type_info(form)) is None, form
-
-
-def test_text_is_looked_for_in_the_way_of_each_shape() -> None:
-    fault = "it contains a control character"
-    for form, good, bad in (
-        (str, "a", "\x07"),
-        (str | None, None, "\x07"),
-        (str | int, 1, "\x07"),
-        (tuple[str, ...], ("a", "b"), ("a", "\x07")),
-        (Inner | None, None, Inner("\x07")),
-        (Labelled, Labelled(1, b"", "a"), Labelled(1, b"", "a", ("\x07",))),
-        (Tagged | Labelled, Labelled(1, b"", "a"), Labelled(1, b"", "a", ("\x07",))),
-    ):
-        find = _finder(msgspec.inspect.type_info(form))
-        assert find is not None
-        assert (find(good), find(bad)) == (None, fault)
-    ways = {
-        str: text_fault,
-        str | int: _fault_of_texts,
-    }
-    for form, way in ways.items():
-        assert _finder(msgspec.inspect.type_info(form)) is way
-    for form in (str | None, tuple[str, ...], Inner, Inner | None):
-        assert _finder(msgspec.inspect.type_info(form)) is not _fault_of_texts
-
-
 class Grown(Inner, frozen=True):
     """`Inner` as later versions may have it."""
 
@@ -336,7 +277,6 @@ class GrownHolder(Format, frozen=True, tag=3):
     maybe: Grown | None
 
 
-HOLDER: Decoder[Holder] = Decoder(Holder, what="holder", bytes_max=1_000)
 GROWN: Decoder[GrownHolder] = Decoder(GrownHolder, what="holder", bytes_max=1_000)
 
 

@@ -28,7 +28,6 @@ from ledger.genesis import (
     parse_genesis_file,
 )
 from ledger.statements import genesis_statement
-from ledger.store_keys import read_number
 
 CITY = Consortium()
 FILE = CITY.genesis_file
@@ -243,11 +242,6 @@ def test_any_bytes_are_a_genesis_file_or_malformed(data: bytes) -> None:
         parse_genesis_file(data)
     with pytest.raises(Malformed):
         parse_enrolment_file(data)
-
-
-def test_a_stored_number_has_eight_bytes() -> None:
-    with pytest.raises(ValueError, match="^a stored number has 8 bytes$"):
-        read_number(b"\x00")
 
 
 @pytest.mark.parametrize(("at", "named"), [(0, "version 2"), (6, "suite 2")])

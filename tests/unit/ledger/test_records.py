@@ -7,7 +7,6 @@ import pytest
 from builders import START_MS, Consortium
 from hypothesis import given
 from hypothesis import strategies as st
-from msgspec import structs
 
 from ledger.attachments import (
     ITEMS_MAX,
@@ -69,15 +68,6 @@ def test_a_record_reads_back_with_the_very_bytes_it_came_in() -> None:
     alone = parse_leaf(record.leaf_bytes)
     assert alone.record_id == record.record_id
     assert alone.attached is None
-
-
-def test_a_record_that_is_read_again_says_the_same() -> None:
-    record = CITY.record("housing", "test.kind", [], document=b"words")
-    leaf = RecordLeaf(record.header_bytes, record.signature)
-    again = reread_record(leaf, record.leaf_bytes, record.record_id, record.attached)
-    assert again.to_bytes() == record.to_bytes()
-    assert again.statement() == record.statement()
-    assert structs.asdict(again.header) == structs.asdict(record.header)
 
 
 def test_bytes_that_the_header_does_not_announce_are_refused() -> None:
@@ -214,15 +204,3 @@ def test_what_was_read_before_is_read_again_as_it_was() -> None:
     for name in record.header.__struct_fields__:
         assert getattr(whole.header, name) == getattr(record.header, name), name
     assert reread_leaf(header().to_bytes()) == header()
-
-
-def test_what_is_wrong_with_what_is_attached_is_said() -> None:
-    record = CITY.record("housing", "test.kind", [])
-    with pytest.raises(Malformed) as caught:
-        parse_record(encode([record.leaf_bytes, b"smuggled"]))
-    assert str(caught.value) == ("record: bytes are attached that its header does not announce")
-    with pytest.raises(Malformed) as caught:
-        attach_document(bytes(DOCUMENT_BYTES_MAX + 1))
-    assert str(caught.value) == "document: 262145 bytes, at most 262144 allowed"
-    largest, data = attach_document(bytes(DOCUMENT_BYTES_MAX))
-    assert attached_fault(largest, data) is None

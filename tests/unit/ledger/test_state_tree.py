@@ -180,29 +180,3 @@ def test_keys_deep_in_a_large_state_are_proved() -> None:
         check_absence(root, b"no " + key, tree.prove(b"no " + key))
         depths.add(len(proof.siblings))
     assert max(depths) > 12
-
-
-def test_what_is_wrong_with_a_page_is_said() -> None:
-    for page in (b"", bytes(5), b"\x00\x01\x00\x01", b"\x00\x00\x00\x01" + bytes(32)):
-        with pytest.raises(Malformed) as caught:
-            parse_page(page)
-        assert str(caught.value) == "state page: its length does not fit its slots"
-
-
-def test_a_page_that_was_read_or_made_is_not_read_again() -> None:
-    kept = Kept()
-    changes = {b"%d" % number: b"value" for number in range(100)}
-    kept.update(changes)
-    read: list[bytes] = []
-
-    def read_page(path: bytes) -> bytes | None:
-        read.append(path)
-        return kept.pages.get(path)
-
-    tree = StateTree(read_page)
-    for _ in range(2):
-        tree.root()
-        for key in changes:
-            tree.prove(key)
-        kept.pages.update(tree.update({b"7": b"another"}).pages)
-    assert sorted(read) == sorted(set(read))

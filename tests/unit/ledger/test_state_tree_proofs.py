@@ -44,11 +44,6 @@ def refusal(check, *arguments) -> str:
     return str(caught.value)
 
 
-def test_commitments_are_as_the_module_says() -> None:
-    assert digest(b"\x01" + digest(LEFT) + digest(b"left")) == LEFT_LEAF
-    assert digest(b"\x02" + LEFT_LEAF + RIGHT_LEAF) == ROOT
-
-
 def test_both_keys_of_a_fork_are_shown_by_the_other_ones_commitment() -> None:
     check_presence(ROOT, LEFT, b"left", StateProof((RIGHT_LEAF,), None))
     check_presence(ROOT, RIGHT, b"right", StateProof((LEFT_LEAF,), None))

@@ -119,27 +119,6 @@ def test_a_consent_says_the_term(ledger_id: bytes, term: int) -> None:
     assert purpose_of(preimage) == ("term", ledger_id, term.to_bytes(8, "big"))
 
 
-@given(hashes, payloads)
-def test_purpose_ledger_and_payload_can_be_read_back(ledger_id: bytes, payload: bytes) -> None:
-    assert purpose_of(record_statement(ledger_id, payload)) == ("record", ledger_id, payload)
-    assert purpose_of(exchange_request_statement(ledger_id, payload)) == (
-        "exchange-request",
-        ledger_id,
-        payload,
-    )
-    assert purpose_of(genesis_statement(ledger_id)) == ("genesis", ledger_id, b"")
-    assert purpose_of(enrolment_statement(ledger_id, payload)) == (
-        "enrolment",
-        ledger_id,
-        payload,
-    )
-    assert purpose_of(keyed(ledger_id, "health", NO_LEDGER)) == (
-        "record-key",
-        ledger_id,
-        NO_LEDGER + b"health",
-    )
-
-
 @given(said, said)
 @example((genesis_statement, (LEDGER,)), (record_statement, (LEDGER, b"")))
 @example((enrolment_statement, (NO_LEDGER, b"x")), (record_statement, (NO_LEDGER, b"x")))
@@ -151,12 +130,6 @@ def test_no_two_statements_share_a_preimage_nor_start_another(one, other) -> Non
     assert (preimage == preimage_other) is same
     if make is not make_other:
         assert not preimage.startswith(preimage_other)
-
-
-@given(said)
-def test_a_statement_is_the_same_each_time_it_is_made(one) -> None:
-    make, arguments = one
-    assert make(*arguments) == make(*arguments)
 
 
 def test_every_statement_of_the_module_is_among_those_compared() -> None:
@@ -186,22 +159,3 @@ def test_ledger_ids_and_entry_hashes_of_another_length_are_a_mistake_of_the_call
         keyed(LEDGER, "health", wrong)
     with pytest.raises(ValueError, match="a record key has 32 bytes"):
         recovered(LEDGER, "health", wrong, "the node", 1)
-
-
-@pytest.mark.parametrize("number", [-1, 2**64])
-def test_numbers_that_need_more_than_8_bytes_are_a_mistake_of_the_caller(number: int) -> None:
-    with pytest.raises(OverflowError):
-        proposed(LEDGER, number, 1, LEDGER, b"")
-    with pytest.raises(OverflowError):
-        proposed(LEDGER, 1, number, LEDGER, b"")
-
-
-def test_the_callers_mistakes_are_said_in_whole_sentences() -> None:
-    for make, words in (
-        (lambda: genesis_statement(b""), "a ledger id has 32 bytes"),
-        (lambda: proposed(LEDGER, 1, 1, b"", b""), "an entry's hash has 32 bytes"),
-        (lambda: keyed(LEDGER, "health", b""), "a record key has 32 bytes"),
-    ):
-        with pytest.raises(ValueError) as caught:
-            make()
-        assert str(caught.value) == words

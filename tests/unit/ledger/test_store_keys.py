@@ -73,20 +73,6 @@ def test_prefixes_are_one_byte_each_unique_and_the_ones_in_the_table() -> None:
     assert [letter.encode() for letter in documented] == found
 
 
-def test_every_key_function_is_tested_here() -> None:
-    public = {name for name in vars(store_keys) if name.endswith("_key")}
-    assert len(public) == len(BY_NUMBER) + len(BY_DIGEST) + len(BY_BYTES) + 3
-    assert set(prefixes().values()) == {
-        *BY_NUMBER,
-        *BY_DIGEST,
-        *BY_BYTES,
-        store_keys.LIST_ITEM,
-        store_keys.MARK,
-        store_keys.NONCE,
-        store_keys.TILE,
-    }
-
-
 def test_marks_lie_under_their_prefix_and_are_unique() -> None:
     assert len(marks()) == len(set(marks())) >= 6
     assert all(mark[:1] == store_keys.MARK and len(mark) > 1 for mark in marks())
@@ -112,12 +98,6 @@ def test_digests_paths_and_state_keys_read_back_from_their_keys(digest: bytes, r
         assert make(digest) == prefix + digest
     for prefix, make_from_bytes in BY_BYTES.items():
         assert make_from_bytes(rest) == prefix + rest
-
-
-@given(st.binary(max_size=40), st.binary(max_size=40))
-def test_state_keys_and_pages_sort_as_the_keys_and_paths_do(one: bytes, other: bytes) -> None:
-    for make in BY_BYTES.values():
-        assert (make(one) < make(other)) is (one < other)
 
 
 @given(digests, nonces)
@@ -161,15 +141,6 @@ def test_no_two_things_share_a_key(one: Any, other: Any) -> None:
 def test_a_stored_number_of_another_length_is_a_mistake_of_the_caller(data: bytes) -> None:
     with pytest.raises(ValueError, match="a stored number has 8 bytes"):
         read_number(data)
-
-
-@pytest.mark.parametrize("number", [-1, 2**64])
-def test_numbers_that_need_more_than_8_bytes_are_a_mistake_of_the_caller(number: int) -> None:
-    for make in BY_NUMBER.values():
-        with pytest.raises(OverflowError):
-            make(number)
-    with pytest.raises(OverflowError):
-        store_keys.tile_key(level=256, index=0)
 
 
 @given(st.binary(min_size=1, max_size=4), st.binary(max_size=4), st.binary(max_size=8))

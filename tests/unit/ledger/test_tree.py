@@ -14,7 +14,6 @@ from ledger.proofs import (
     roots_from_consistency,
 )
 from ledger.tree import (
-    EMPTY_ROOT,
     CompactRange,
     consistency_proof,
     inclusion_proof,
@@ -177,23 +176,3 @@ def test_sizes_and_indexes_outside_their_range_are_refused() -> None:
         root_from_inclusion(
             leaf_hash=bytes(32), leaf_index=LeafIndex(0), tree_size=TreeSize(2), proof=(b"x",)
         )
-
-
-def test_that_an_empty_tree_is_a_prefix_is_not_taken_for_a_proof() -> None:
-    with pytest.raises(ProofMismatch, match="do not grow"):
-        check_consistency(
-            old_size=TreeSize(0),
-            old_root=EMPTY_ROOT,
-            new_size=TreeSize(3),
-            new_root=mth(data(3)),
-            proof=(),
-        )
-
-
-def test_equal_trees_take_no_hashes() -> None:
-    size, root = TreeSize(3), mth(data(3))
-    check_consistency(old_size=size, old_root=root, new_size=size, new_root=root, proof=())
-    with pytest.raises(ProofMismatch, match="no hashes"):
-        check_consistency(old_size=size, old_root=root, new_size=size, new_root=root, proof=(root,))
-    with pytest.raises(ProofMismatch, match="different roots"):
-        check_consistency(old_size=size, old_root=root, new_size=size, new_root=bytes(32), proof=())

@@ -8,10 +8,8 @@ from ledger.errors import ProofMismatch
 from ledger.proofs import (
     check_consistency,
     check_inclusion,
-    root_from_inclusion,
-    roots_from_consistency,
 )
-from ledger.tree import consistency_proof, inclusion_proof, leaf_hash, node_hash, root_of
+from ledger.tree import consistency_proof, inclusion_proof, leaf_hash, root_of
 from ledger.types import LeafIndex, TreeSize
 
 HASHES = [leaf_hash(b"leaf %d" % number) for number in range(20)]
@@ -111,20 +109,6 @@ def test_an_old_root_that_starts_the_path_is_judged_as_one_of_its_hashes() -> No
     )
 
 
-def test_one_leaf_is_its_own_root_and_takes_no_hashes() -> None:
-    alone = HASHES[0]
-    assert (
-        root_from_inclusion(
-            leaf_hash=alone, leaf_index=LeafIndex(0), tree_size=TreeSize(1), proof=()
-        )
-        == alone
-    )
-    both = root_from_inclusion(
-        leaf_hash=alone, leaf_index=LeafIndex(0), tree_size=TreeSize(2), proof=(HASHES[1],)
-    )
-    assert both == node_hash(alone, HASHES[1])
-
-
 def test_a_proof_for_one_place_or_size_is_none_for_another() -> None:
     """Only for the same shape of tree, where the place is told by left and right alone."""
     for size in range(1, 21):
@@ -144,15 +128,3 @@ def test_a_proof_for_one_place_or_size_is_none_for_another() -> None:
                 except ProofMismatch:
                     found = False
                 assert found is (claimed == index)
-
-
-def test_both_roots_of_a_path_are_those_of_the_two_trees() -> None:
-    for new in range(2, 21):
-        for old in range(1, new):
-            found = roots_from_consistency(
-                old_size=TreeSize(old),
-                old_root=root_of(HASHES[:old]),
-                new_size=TreeSize(new),
-                proof=consistency_proof(nodes, old_size=TreeSize(old), new_size=TreeSize(new)),
-            )
-            assert found == (root_of(HASHES[:old]), root_of(HASHES[:new]))

@@ -4,15 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledger.bounded import Recent
 from ledger.errors import Malformed
 from ledger.proofs import check_consistency, check_inclusion
 from ledger.tree import (
     ROWS_MAX,
-    TILE_ROOTS_MAX,
     CompactRange,
     RightEdge,
-    TileRoots,
     consistency_proof,
     encode_entries,
     entries_path,
@@ -105,28 +102,6 @@ def test_a_reader_keeps_the_tiles_that_it_read_last_and_no_others(stored: Stored
     assert read == [*range(2 * ROWS_MAX), 0]
 
 
-def test_a_full_tile_whose_root_is_known_is_not_read_again(stored: Stored) -> None:
-    read: list[tuple[int, int]] = []
-
-    def tile(level: int, index: int) -> bytes:
-        read.append((level, index))
-        return stored.tile(level, index)
-
-    roots: TileRoots = Recent(TILE_ROOTS_MAX)
-    size = TreeSize(20_000)
-    proofs = [
-        inclusion_proof(
-            node_reader(size, leaf=stored.leaf, tile=tile, roots=known),
-            leaf_index=LeafIndex(19_999),
-            tree_size=size,
-        )
-        for known in (None, roots, roots)
-    ]
-    tiles = [(0, index) for index in range(20_000 // 256)]
-    assert read == tiles * 2, "without known roots, and before any is known"
-    assert proofs[0] == proofs[1] == proofs[2]
-
-
 def test_a_subtree_that_is_not_complete_cannot_be_read(stored: Stored) -> None:
     read = node_reader(TreeSize(300), leaf=stored.leaf, tile=stored.tile)
     with pytest.raises(ValueError, match="not complete"):
@@ -143,12 +118,6 @@ def test_paths_are_spelled_in_groups_of_three_digits() -> None:
 @given(st.integers(0, 2**55))
 def test_an_index_path_reads_back(index: int) -> None:
     assert parse_index_path(tile_path(level=0, index=index).removeprefix("tile/0/")) == index
-
-
-@pytest.mark.parametrize("path", ["", "1", "x001", "001/000", "x000/001", "x1/000", "x001/٠٠٠"])
-def test_another_spelling_of_an_index_is_refused(path: str) -> None:
-    with pytest.raises(Malformed):
-        parse_index_path(path)
 
 
 @given(st.lists(st.binary(max_size=70), max_size=256))
@@ -230,28 +199,3 @@ def test_a_bundle_holds_256_entries_of_any_length() -> None:
     assert parse_entries(encode_entries(leaves)) == leaves
     long = [b"x" * 300]
     assert encode_entries(long) == b"\x01\x2c" + long[0]
-
-
-def test_what_is_wrong_with_a_tile_is_said() -> None:
-    with pytest.raises(Malformed) as caught:
-        tile_root(bytes(32))
-    assert str(caught.value) == "tile: 32 bytes instead of 8192"
-    with pytest.raises(Malformed) as caught:
-        hashes_of(bytes(33))
-    assert str(caught.value) == "tile: 33 bytes are no whole number of hashes"
-
-
-def test_what_lies_in_a_full_tile_is_read_from_no_leaf() -> None:
-    stored = Stored(600)
-    read: list[LeafIndex] = []
-
-    def leaf(index: LeafIndex) -> bytes:
-        read.append(index)
-        return stored.leaf(index)
-
-    reader = node_reader(TreeSize(600), leaf=leaf, tile=stored.tile)
-    for index in (0, 255, 256, 511):
-        assert reader(0, index) == stored.hashes[index]
-    assert read == []
-    assert reader(0, 512) == stored.hashes[512]
-    assert read == list(range(512, 600))

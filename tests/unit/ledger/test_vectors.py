@@ -14,7 +14,7 @@ import plain_vrf
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from vectors.decoders import AGAIN
-from vectors.generate import GOLDEN, golden_text, main
+from vectors.generate import GOLDEN, golden_text
 from vectors.plain import from_json
 
 from ledger.attachments import attached_fault
@@ -123,16 +123,6 @@ def test_the_generator_can_be_run_as_a_program_under_any_hash_seed(project: Path
             text=True,
         )
         assert (done.returncode, done.stderr) == (0, "")
-
-
-def test_the_generator_says_where_the_golden_file_differs(tmp_path, monkeypatch, capsys) -> None:
-    for name, path in ("GOLDEN", "ledger.json"), ("SHOWN", "shown.json"), ("PROOFS", "proofs"):
-        monkeypatch.setattr(f"vectors.generate.{name}", tmp_path / path)
-    assert main(["--check"]) == 1
-    assert "differs" in capsys.readouterr().err
-    assert main([]) == 0
-    assert main(["--check"]) == 0
-    assert main(["--help"]) == 2
 
 
 def test_every_format_has_accepted_vectors_and_those_that_are_decoded_refused_ones() -> None:

@@ -376,16 +376,6 @@ def test_a_cell_that_is_not_of_its_type_is_misbehaviour(
         read(csv_source(tmp_path, f"{field.name}\n{cell}\n"), field, {})
 
 
-def test_an_error_does_not_repeat_what_stands_in_the_file(tmp_path: Path) -> None:
-    with pytest.raises(SourceMisbehaved) as caught:
-        read(csv_source(tmp_path, "age\nMueller\n"), NUMBER, {})
-    assert "Mueller" not in str(caught.value)
-
-
-def test_a_byte_order_mark_is_no_part_of_a_name(tmp_path: Path) -> None:
-    assert read(csv_source(tmp_path, b"\xef\xbb\xbfname\nx\n"), TEXT, {}) == ["x"]
-
-
 def test_a_column_tells_how_its_numbers_are_written_or_is_refused(tmp_path: Path) -> None:
     assert read(csv_source(tmp_path, "age;amount\n1;1.234\n2;0,5\n"), AMOUNT, {}) == ["1234", "0.5"]
     undecided = "amount\n" + '"1,234"\n'

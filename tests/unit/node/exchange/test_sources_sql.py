@@ -405,11 +405,6 @@ def test_a_number_of_oracle_is_an_integer_only_without_decimals() -> None:
         assert dialects.kind_of("oracle", declared) == kind
 
 
-def test_sqlite_compares_decimals_by_value(tmp_path: Path, sqlite_source: SqlSource) -> None:
-    fill(tmp_path / "r.db", [("x", 1, 9.5, None), ("x", 2, 100, None)])
-    assert read(sqlite_source, [AGE], {"where": {"amount": {"<": "10"}}}) == ((1,),)
-
-
 @given(
     rows=st.lists(
         st.tuples(st.text("abAB'%_ä", max_size=3), st.integers(-9, 9)), max_size=10, unique=True

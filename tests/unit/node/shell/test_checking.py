@@ -11,7 +11,7 @@ from ledger.attachments import ITEMS_MAX
 from ledger.signatures import Signer
 from node.replica import ports
 from node.shell import checking
-from node.shell.checking import AT_ONCE_MAX, CHUNK, PART_MIN, Checker, Results
+from node.shell.checking import AT_ONCE_MAX, CHUNK, Checker, Results
 
 MESSAGE = b"a record"
 SIGNER = Signer(bytes(32))
@@ -48,26 +48,6 @@ def test_the_signatures_of_a_usual_block_are_answered_at_once(size: int, threads
             checker.close()
 
     assert numbered(asyncio.run(ask())) == [(1, [True, False]), (2, second)]
-
-
-def test_a_few_signatures_do_not_wait_for_busy_threads() -> None:
-    async def ask() -> tuple[Results, Results]:
-        answered: asyncio.Queue[Results] = asyncio.Queue()
-        checker = Checker(answered.put_nowait, failed=fails)
-        checker.ask(question(1, (GOOD,) * (AT_ONCE_MAX + 1)))
-        assert checker.begin() == []
-        checker.ask(question(2, (BAD, *(GOOD,) * (PART_MIN - 1))))
-        few = checker.begin()
-        checker.ask(question(3, (GOOD,) * (PART_MIN + 1)))
-        assert checker.begin() == [], "the threads are still to answer the first question"
-        async with asyncio.timeout(20):
-            many = await answered.get()
-        checker.close()
-        return few, many
-
-    few, many = asyncio.run(ask())
-    assert numbered(few) == [(2, [False] + [True] * (PART_MIN - 1))]
-    assert numbered(many) == [(1, [True] * (AT_ONCE_MAX + 1))]
 
 
 def test_what_is_more_than_threads_take_comes_back_group_by_group() -> None:

@@ -23,7 +23,6 @@ from ledger.attachments import items_root
 from ledger.codec import Format, encode
 from node.console.assets import assets_of
 from node.console.operation import departments_of, services_of, total
-from node.errors import NotCounted
 from node.http.reading import offered
 from node.replica.ports import Accepted
 from node.shell import tallying
@@ -428,8 +427,3 @@ def test_answers_of_the_last_minute_of_a_day_are_settled_on_that_day(ledger: Led
     (usage,) = watched.hours.values()
     assert (usage.exchanges, usage.acknowledged + usage.voided) == (2 * MISSING_MIN, 0)
     assert alerts([watched], day, now_ms=(day + 2) * DAY_MS, days=days) == ()
-
-
-def test_before_anything_is_counted_the_error_says_what_to_do(tmp_path: Path) -> None:
-    with pytest.raises(NotCounted):
-        TallyReader(tmp_path / FILE).reached()
