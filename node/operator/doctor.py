@@ -46,7 +46,8 @@ from node.operator.renewal import described
 from node.operator.stored import from_store
 from node.peers import Missing, PeerLimits, PeerUnavailable, RpcError
 from node.peers.frames import Hello, abort
-from node.peers.network import SOFTWARE, ask_stranger
+from node.peers.handshake import SOFTWARE
+from node.peers.one_shot import ask_stranger
 from node.peers.routes import OTHER_KEY, Names, Route, why_missing
 from node.replica.errors import NodeError
 from node.shell.identity import Identity, is_hosted, load_genesis, load_identity

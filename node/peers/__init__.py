@@ -17,18 +17,26 @@ neither an entry of megabytes nor an answer delays a heartbeat on a narrow line.
 peer may overtake each other. Queues are limited. Messages that do not fit are dropped, because the
 replica can bear the loss of any message. RPCs that do not fit are refused.
 
-| task                                            | module    |
-|-------------------------------------------------|-----------|
-| identify peers by their keys                    | `tls`     |
-| encode and limit frames                         | `frames`  |
-| queue messages, dial, accept, end connections   | `network` |
-| hand on messages as their bytes come            | `direct`  |
-| find a peer's address                           | `routes`  |
-| interleave requests and long answers            | `rpc`     |
+| task                                            | module       |
+|-------------------------------------------------|--------------|
+| send messages and call peers (start here)       | `network`    |
+| callbacks to the rest of the node               | `events`     |
+| queue outgoing messages                         | `send_queue` |
+| dial, reconnect, send and ping                  | `outbound`   |
+| accept, authenticate and serve                  | `inbound`    |
+| make and check hellos                           | `handshake`  |
+| identify peers by their keys                    | `tls`        |
+| open and close TLS streams                      | `streams`    |
+| encode and limit frames                         | `frames`     |
+| hand on messages as their bytes come            | `direct`     |
+| find a peer's address                           | `routes`     |
+| interleave requests and long answers            | `rpc`        |
+| call an address whose key may be unknown        | `one_shot`   |
 """
 
+from node.peers.events import Peer
 from node.peers.frames import PeerLimits
-from node.peers.network import Peer, PeerNetwork
+from node.peers.network import PeerNetwork
 from node.peers.routes import Missing
 from node.peers.rpc import PeerUnavailable, RpcError
 

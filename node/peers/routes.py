@@ -13,12 +13,13 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from asyncio.staggered import staggered_race
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from itertools import zip_longest
 from threading import Thread
 from typing import Any, NamedTuple
+
+import aiohappyeyeballs
 
 from node.config import check_address
 from node.errors import Text
@@ -142,7 +143,7 @@ class Route:
                         raise socket.gaierror(socket.EAI_AGAIN, "no name server answers") from None
                     raise
         async with asyncio.timeout(timeout_s):
-            return await _first_of(self._in_order(found))
+            return await _connect_first(self._in_order(found))
 
     def answered(self, address: Address) -> None:
         """Remember an address at which the peer itself answered."""
@@ -170,31 +171,29 @@ def _families(found: Sequence[Address]) -> list[int]:
     return list(dict.fromkeys(family for family, _ in found))
 
 
-async def _first_of(addresses: Sequence[Address]) -> tuple[Address, socket.socket]:
-    """Connect to the first address that accepts. Raises the last attempt's error if none does."""
-    begun: list[socket.socket] = []
-    winner = None
-    try:
-        attempts = [partial(_attempt, each, begun) for each in addresses]
-        winner, number, errors = await staggered_race(attempts, ATTEMPT_S)
-        if winner is None or number is None:
-            raise next(error for error in reversed(errors) if error is not None)
-        return addresses[number], winner
-    finally:
-        for connection in begun:
-            if connection is not winner:
-                connection.close()
+async def _connect_first(addresses: Sequence[Address]) -> tuple[Address, socket.socket]:
+    """Race connections to the addresses in the given order, and return the winner.
 
+    Raises:
+        OSError: No address accepts. It has no `errno` if they fail for different reasons.
+    """
+    address_of: dict[socket.socket, Address] = {}
 
-async def _attempt(address: Address, begun: list[socket.socket]) -> socket.socket:
-    """Connect to an address. begun: takes the socket, which the caller closes unless it wins."""
-    family, place = address
-    connection = socket.socket(family, socket.SOCK_STREAM)
-    begun.append(connection)
-    connection.setblocking(False)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    await asyncio.get_running_loop().sock_connect(connection, place)
-    return connection
+    def create_socket(info: aiohappyeyeballs.AddrInfoType) -> socket.socket:
+        family, kind, protocol, _, sockaddr = info
+        sock = socket.socket(family, kind, protocol)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        address_of[sock] = (family, sockaddr)
+        return sock
+
+    winner = await aiohappyeyeballs.start_connection(
+        [(family, socket.SOCK_STREAM, 0, "", sockaddr) for family, sockaddr in addresses],
+        happy_eyeballs_delay=ATTEMPT_S,
+        # Already interleaved. Doing it again could move the last bad address forward.
+        interleave=0,
+        socket_factory=create_socket,
+    )
+    return address_of[winner], winner
 
 
 # Reasons why a peer cannot be reached, with remedies.
@@ -244,9 +243,10 @@ def why_missing(error: Exception) -> Missing:
                     "Does that node run, and on this port? Its department's operator sees its log."
                 ),
             )
-        case OSError() if error.strerror:
+        case OSError() if error.strerror or type(error) is OSError:
+            # A plain OSError without `strerror` lists the different errors of several addresses.
             remedy = Text("See to this machine's network and its routes.")
-            return Missing(error.strerror, remedy)
+            return Missing(error.strerror or str(error), remedy)
     ended = isinstance(error, EOFError) or not str(error)
     return Missing(
         Text("the connection ended at once") if ended else str(error),

@@ -24,7 +24,8 @@ from ledger.store_keys import after
 from node.config import Config
 from node.peers import PeerLimits, PeerUnavailable, RpcError
 from node.peers.frames import Hello
-from node.peers.network import SOFTWARE, ask_stranger
+from node.peers.handshake import SOFTWARE
+from node.peers.one_shot import ask_stranger
 from node.peers.routes import Names
 from node.peers.rpc import OneQuestion, RpcHandler
 from node.replica.chain import WriteBuffer

@@ -101,7 +101,7 @@ async def test_a_node_that_comes_back_ends_the_back_off_of_its_peer(
         backs_off.set()
         return 3_600.0
 
-    monkeypatch.setattr("node.peers.network._jittered", for_ever)
+    monkeypatch.setattr("node.peers.outbound._jittered", for_ever)
     a, b = nodes_of("a", "b")
     async with running(a):
         await backs_off.wait()

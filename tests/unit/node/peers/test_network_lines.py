@@ -1,4 +1,4 @@
-"""`node.peers.network`: queues that are full make room for what makes older messages stale."""
+"""`node.peers.send_queue`: queues that are full make room for what makes older messages stale."""
 
 import asyncio
 import socket
@@ -13,7 +13,8 @@ from consensus import messages
 from ledger.checkpoints import SignedCheckpoint
 from node.peers import Peer, PeerLimits
 from node.peers.frames import close
-from node.peers.network import PeerLine, close_gently
+from node.peers.send_queue import PeerConnection
+from node.peers.streams import close_gently
 from node.peers.tls import make_context
 from node.replica.messages import CertificateNews, Cosignatures, stale_kind
 
@@ -21,18 +22,18 @@ LIMITS = PeerLimits(queue_messages_max=4, queue_bytes_max=1_000, bulk_bytes_min=
 
 
 @asynccontextmanager
-async def connected_line() -> AsyncIterator[PeerLine]:
+async def connected_line() -> AsyncIterator[PeerConnection]:
     """A line with a connection whose other end says and reads nothing."""
     here, there = socket.socketpair()
     with there:
-        made = PeerLine(Peer(node_id("b"), tls_key("b"), "127.0.0.1:1"), LIMITS)
+        made = PeerConnection(Peer(node_id("b"), tls_key("b"), "127.0.0.1:1"), LIMITS)
         _, made.writer = await asyncio.open_connection(sock=here)
         yield made
         made.writer.close()
         await made.writer.wait_closed()
 
 
-def sent(to: PeerLine, data: bytes, kind: str) -> tuple[int, bool]:
+def sent(to: PeerConnection, data: bytes, kind: str) -> tuple[int, bool]:
     """As `PeerNetwork.send` does: what was let go, and whether it is queued."""
     if to.put(data, kind):
         return 0, True

@@ -152,3 +152,18 @@ def test_a_connection_that_ends_at_once_is_told_in_words() -> None:
         missing = why_missing(error)
         assert missing.why == "the connection ended at once"
         assert "has to be admitted" in missing.remedy
+
+
+@pytest.mark.parametrize(
+    ("second", "remedy"),
+    [(("127.0.0.1", 2), "Does that node run"), (("224.0.0.1", 1), "network and its routes")],
+    ids=["both refuse", "one refuses, one is unreachable"],
+)
+def test_failures_of_several_addresses_are_explained(second: tuple[str, int], remedy: str) -> None:
+    async def run() -> None:
+        names = Names(Book({"peer.test": [("127.0.0.1", 1), second]}).getaddrinfo)
+        with pytest.raises(OSError) as raised:
+            await reached(Route("peer.test:7400"), names)
+        assert remedy in why_missing(raised.value).remedy
+
+    node_loop.run(run())

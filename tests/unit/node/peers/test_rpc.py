@@ -651,7 +651,7 @@ async def test_all_connections_of_a_peer_share_one_pace(monkeypatch: pytest.Monk
         def spend(self, now_s: float, cost_s: float) -> None:
             spent.append((self, cost_s))
 
-    monkeypatch.setattr("node.peers.network.RateLimiter", Noted)
+    monkeypatch.setattr("node.peers.inbound.RateLimiter", Noted)
     async with consumer_and_provider() as (a, b, _):
         for _ in range(2):
             await answer(a, b, "nothing", bytes(REQUEST_BYTES_MAX // 2))

@@ -1,0 +1,36 @@
+"""The description of a peer, and the callbacks through which the network reports on peers."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from node.peers.routes import Missing
+
+
+@dataclass(frozen=True, slots=True)
+class Peer:
+    """Another node: its id and TLS key as the ledger names them, and its host:port."""
+
+    node_id: bytes
+    tls_key: bytes
+    address: str
+
+
+@dataclass(frozen=True, slots=True)
+class PeerEvents:
+    """Callbacks of the peer network. All of them run on the event loop.
+
+    Attributes:
+        on_message: Called with the sender's node id and the payload.
+        on_connected: Called with the peer's node id and the negotiated protocol version.
+        on_problem: Called with an error code, a detail and the peer's node id.
+        on_missing: Called after each failed dial, once the peer has been unreachable for
+            `PeerLimits.missing_s`.
+        on_time: Called with the peer's node id, the local time at which a ping was sent and the
+            peer's time in the reply, both in Unix milliseconds.
+    """
+
+    on_message: Callable[[bytes, bytes], None]
+    on_connected: Callable[[bytes, int], None]
+    on_problem: Callable[[str, str, bytes], None]
+    on_missing: Callable[[Peer, Missing], None]
+    on_time: Callable[[bytes, int, int], None]

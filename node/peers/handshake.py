@@ -1,0 +1,57 @@
+"""The hello frames that both sides of a peer connection exchange after the TLS handshake."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+
+from node.peers.frames import (
+    OLDEST_VERSION,
+    Goodbye,
+    Hello,
+    Purpose,
+)
+
+SOFTWARE = "concordat/0.1"
+
+
+@dataclass(frozen=True, slots=True)
+class LocalNode:
+    """How this node presents itself to its peers.
+
+    Attributes:
+        tls_seed: The Ed25519 seed of the node's TLS key, 32 bytes.
+        version: The newest protocol version that this node supports.
+        address: The host:port at which peers reach this node if it has moved, else None.
+        earlier: The ids of the predecessor ledgers, each with the only RPC method that a node
+            still on that ledger may call.
+        now_ms: Returns the Unix time in milliseconds, which pings compare between nodes.
+    """
+
+    ledger_id: bytes
+    node_id: bytes
+    tls_seed: bytes = field(repr=False)
+    version: int
+    address: str | None
+    earlier: Mapping[bytes, str]
+    now_ms: Callable[[], int]
+
+    def hello(self, purpose: Purpose) -> Hello:
+        """Return this node's hello for a connection of the given purpose."""
+        return Hello(self.version, self.ledger_id, self.node_id, purpose, SOFTWARE, self.address)
+
+    def check_hello(self, hello: Hello, node_id: bytes) -> Goodbye | None:
+        """Return the reason to reject the other side's hello, or None if it is acceptable.
+
+        Args:
+            node_id: The node that the connection's TLS certificate belongs to.
+        """
+        if hello.version < OLDEST_VERSION:
+            return Goodbye(
+                "wrong-version", f"protocol {hello.version} is older than {OLDEST_VERSION}"
+            )
+        if hello.ledger_id in self.earlier:
+            return Goodbye("ledger-continued", f"ledger {self.ledger_id.hex()} continues it")
+        if hello.ledger_id != self.ledger_id:
+            return Goodbye("wrong-ledger", f"ledger {hello.ledger_id.hex()} is another one")
+        if hello.node_id != node_id:
+            return Goodbye("wrong-node", "the hello names another node than the certificate")
+        return None

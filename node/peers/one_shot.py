@@ -1,0 +1,75 @@
+"""A single RPC over a connection of its own, to an address whose TLS key may be unknown.
+
+The server knows the caller from its own, newer ledger. A caller that accepts any key must send
+nothing confidential, and must verify the response.
+"""
+
+import asyncio
+import ssl
+
+from ledger.errors import Malformed
+from node.errors import ConfigInvalid
+from node.peers.frames import (
+    FRAME_BYTES_MAX,
+    HELLO,
+    HELLO_BYTES_MAX,
+    FrameType,
+    Hello,
+    PeerLimits,
+    abort,
+    frame_of,
+    read_frame,
+)
+from node.peers.read_scheduler import ReadScheduler
+from node.peers.routes import Names, Route
+from node.peers.rpc import PeerUnavailable, RpcClient, whole
+from node.peers.streams import start_tls
+from node.peers.tls import make_context
+
+
+async def ask_stranger(
+    address: str,
+    method: str,
+    body: bytes,
+    *,
+    tls_seed: bytes,
+    hello: Hello,
+    limits: PeerLimits,
+    names: Names,
+    timeout_s: float,
+    tls_key: bytes | None = None,
+) -> bytes:
+    """Call a method at an address. Returns the whole answer, at most FRAME_BYTES_MAX bytes.
+
+    timeout_s: for all of it. tls_key: the only one to believe, or None for any. Raises RpcError,
+    PeerUnavailable, and SSLCertVerificationError if another key answers.
+    """
+    context = make_context(tls_seed, () if tls_key is None else (tls_key,), server=False)
+    if tls_key is None:
+        context.verify_mode = ssl.CERT_NONE
+    try:
+        async with asyncio.timeout(timeout_s):
+            _, sock = await Route(address).connect(names, timeout_s=timeout_s)
+            reader, writer = await start_tls(sock, context, ReadScheduler(), limits)
+            try:
+                writer.write(frame_of(FrameType.HELLO, hello))
+                kind, payload = await read_frame(reader, bytes_max=HELLO_BYTES_MAX)
+                if (
+                    kind is not FrameType.HELLO
+                    or HELLO.decode(payload).ledger_id != hello.ledger_id
+                ):
+                    raise PeerUnavailable(f"{address} does not want to talk")
+                return await _answer(RpcClient(reader, writer), method, body, timeout_s)
+            finally:
+                abort(writer)
+    except ssl.SSLCertVerificationError:
+        raise
+    except (OSError, asyncio.IncompleteReadError, UnicodeError, ConfigInvalid, Malformed) as error:
+        raise PeerUnavailable(f"{address}: {error}") from None
+
+
+async def _answer(client: RpcClient, method: str, body: bytes, timeout_s: float) -> bytes:
+    try:
+        return await whole(client.call(method, body, timeout_s=timeout_s), FRAME_BYTES_MAX)
+    finally:
+        await client.close()
