@@ -266,7 +266,7 @@ class Tallier:
                 case Receipts():
                     self._receipts(block, record, line, own)
                 case Acknowledgements():
-                    self._acknowledgements(block, line.grant_id, own)
+                    self._acknowledgements(block, line.grant_id, line.count, own)
                     self._settled(block, line, own)
                 case Voids():
                     self._tally(block.time_ms, self._line_of(line.grant_id)).voided += line.count
