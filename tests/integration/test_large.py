@@ -272,7 +272,9 @@ def test_an_app_compares_many_pages_of_rows_with_the_receipt(
         genesis.write_bytes(service.node.genesis.to_json())
         transport = httpx2.ASGITransport(app=make_app(service))
         http = httpx2.AsyncClient(transport=transport, timeout=60)
-        async with AsyncClient("http://node", secret, genesis=genesis, http=http) as client:
+        async with AsyncClient(
+            "http://node", secret, genesis=genesis, http_factory=lambda: http
+        ) as client:
             for changed in (False, True):
                 answer = await client.exchange(
                     pair.grant_id.hex(), purpose=PURPOSE, case="all", query={"all": True}
