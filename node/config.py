@@ -4,6 +4,7 @@ Paths are relative to the file. An unknown key is an error that names the neares
 misspelt limit never silently stays at its default.
 """
 
+import ipaddress
 import re
 import tomllib
 from collections.abc import Mapping
@@ -83,6 +84,10 @@ class HttpSection:
     listen: str = _setting("127.0.0.1:8400", "address and port for apps")
     tls_certificate: str = _setting("", "PEM file; empty for plain HTTP behind a proxy")
     tls_key: str = _setting("", "PEM file of the certificate's key")
+    trusted_proxies: str = _setting(
+        "127.0.0.1, ::1",
+        "proxies whose X-Forwarded-* headers are honoured: addresses or networks, comma-separated",
+    )
     body_bytes_max: Annotated[int, Meta(ge=4_096)] = _setting(
         4_194_304, "largest request body, bytes"
     )
@@ -269,6 +274,10 @@ def load_config(path: Path) -> Config:
         check_address(f"{path}: rpc.address", config.rpc.address)
     if bool(config.http.tls_certificate) != bool(config.http.tls_key):
         raise ConfigInvalid(f"{path}: http.tls_certificate and http.tls_key belong together")
+    try:
+        trusted_networks(config.http.trusted_proxies)
+    except ValueError as error:
+        raise ConfigInvalid(f"{path}: http.trusted_proxies: {error}") from None
     _check_console(path, config)
     if config.mail.server:
         _check_mail(path, config)
@@ -316,6 +325,11 @@ def replica_settings(config: Config) -> ReplicaSettings:
             queue=QueueLimits(limits.queue_records_max, limits.queue_bytes_max, 20),
         ),
     )
+
+
+def trusted_networks(setting: str) -> list[ipaddress.IPv4Network | ipaddress.IPv6Network]:
+    """Parse `http.trusted_proxies`. Raises ValueError if an entry is no IP address or network."""
+    return [ipaddress.ip_network(entry.strip()) for entry in setting.split(",") if entry.strip()]
 
 
 def check_address(what: str, address: str) -> tuple[str, int]:

@@ -165,7 +165,7 @@ WHOLE_PACKAGE = {
 
 
 def test_unit_tests_mirror_the_tree() -> None:
-    """The tests of `node/http/edge.py` are `tests/unit/node/http/test_edge[_topic].py`."""
+    """The tests of `node/http/bulk.py` are `tests/unit/node/http/test_bulk[_topic].py`."""
     unit = ROOT / "tests" / "unit"
     astray = set()
     for path in unit.glob("*/**/test_*.py"):

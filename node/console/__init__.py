@@ -22,7 +22,7 @@ A form posts to its page's own address and holds `{{ csrf_field }}`. `visit.sent
 `visit.typed` has its fields. End such a request with `visit.go(address)`. Fill the form from
 `typed`, so that nothing typed is lost when the page is shown again.
 
-Each address has to fit `PAGES` of `node/http/edge.py`.
+Each address has to fit `CONSOLE_PATHS` of `node/http/admission.py`.
 
 In templates: `_("…")`, `{% trans %}`, `department(name)`, `seal(certificate)`, and the filters
 `date`, `moment`, `ago`, `number`. Texts are English; `make words` collects them for translation in

@@ -12,6 +12,7 @@ from urllib.parse import parse_qsl, urlencode
 from zoneinfo import ZoneInfo
 
 import structlog
+from anyio import CapacityLimiter, to_thread
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.datastructures import FormData
 from starlette.exceptions import HTTPException
@@ -35,7 +36,6 @@ from node.console.sessions import COOKIE, Session, Sessions
 from node.console.visit import EVERYBODY, Shown, Visit, WebPage, tidied
 from node.console.words import LANGUAGES, Words, choose, in_order, inside
 from node.errors import NotCounted, Unavailable
-from node.http.edge import Threads
 from node.http.problems import PROBLEMS, Problem
 from node.http.reading import snapshot_of
 from node.http.service import Service
@@ -68,11 +68,8 @@ KINDS = {
 FORM_TYPE = "application/x-www-form-urlencoded"
 FORM_FIELDS_MAX = 2_000
 
-SESSIONS_MAX = 2
-"""Calls of `in_thread` for sessions that use or wait for the apps' threads at a time."""
-
-STRANGERS_MAX = 2
-"""Threads that make pages for people without a session at a time. All others are for the rest."""
+ANONYMOUS_THREADS_MAX = 2
+"""Worker threads for anonymous requests. Signed-in users share those of the API."""
 
 log = structlog.get_logger("concordat")
 
@@ -83,7 +80,7 @@ COOKIE_BYTES_MAX = 4_096
 
 
 class Console:
-    """The ASGI application of the pages. `node.http.edge` calls it for their addresses."""
+    """The ASGI application of the pages. `node.http.admission` dispatches to it."""
 
     def __init__(self, service: Service) -> None:
         """Read templates, words and static files. Takes a fraction of a second."""
@@ -94,8 +91,7 @@ class Console:
         self._open_grants = OpenGrants()
         self._questions = KnownQuestions()
         self._answers = FormAnswers()
-        self._strangers = Threads(STRANGERS_MAX)
-        self._sessions = Threads(SESSIONS_MAX, shared=True)
+        self._anonymous_threads = CapacityLimiter(ANONYMOUS_THREADS_MAX)
         provider = None
         if config.console.issuer:
             provider = OpenIdProvider(config, self._people, sessions.signer)
@@ -147,7 +143,7 @@ class Console:
     def visitor(self, cookies: str) -> Session | None:
         """Return the session in a Cookie header (RFC 6265 §4.2.1), or None.
 
-        It parses no other cookie. A stranger may send thousands, and has not had a turn yet.
+        It runs before admission, so it parses no other cookie: a client may send thousands.
         """
         _, has_one, rest = f"; {cookies}".rpartition(f"; {COOKIE}=")
         cookie = rest[:COOKIE_BYTES_MAX].partition(";")[0].strip('"')
@@ -235,12 +231,9 @@ class Console:
         return replace(shown, headers=(*headers, *shown.headers))
 
     async def in_thread(self, visit: Visit, work: Callable[..., Result], *arguments: Any) -> Result:
-        """Call a function in a thread. Strangers wait for each other, and so do sessions.
-
-        Raises ClientDisconnect if a stranger has gone before.
-        """
-        threads = self._strangers if visit.session is None else self._sessions
-        return await threads.run(visit.request.scope, work, *arguments)
+        """Run a blocking function in a worker thread."""
+        limiter = self._anonymous_threads if visit.session is None else None
+        return await to_thread.run_sync(work, *arguments, limiter=limiter)
 
     def _written(self, visit: Visit, shown: Shown) -> Response:
         """Write the answer of a page. Blocks."""
@@ -270,7 +263,12 @@ class Console:
             answer.headers["Cache-Control"] = "no-store"
         if visit.request.query_params.get("lang") == visit.words.tag:
             answer.set_cookie(
-                LANGUAGE_COOKIE, visit.words.tag, LANGUAGE_S, httponly=True, samesite="lax"
+                LANGUAGE_COOKIE,
+                visit.words.tag,
+                LANGUAGE_S,
+                secure=signin.is_secure(visit.request),
+                httponly=True,
+                samesite="lax",
             )
         return answer
 

@@ -216,7 +216,7 @@ async def _leave(visit: Visit) -> Shown:
     """Send the person to her issuer."""
     client = _client(visit, visit.query.get("issuer", ""))
     with _for_people():
-        address, state = await client.begin(visit.request, HOME)
+        address, state = await client.begin(HOME)
     return Shown(address=address, status=303, headers=(client.state_cookie(state),))
 
 

@@ -17,6 +17,7 @@ from urllib.parse import urlencode
 import httpx2
 import msgspec
 import structlog
+from anyio import CapacityLimiter
 from anyio.to_thread import run_sync
 from authlib.oauth2.auth import ClientAuth
 from authlib.oauth2.client import OAuth2Client
@@ -31,7 +32,6 @@ from node.console.people import People
 from node.console.sessions import CookieSigner
 from node.exchange.signing_in import claim
 from node.exchange.sources.punctual import PunctualClient
-from node.http.edge import Threads
 from node.http.problems import Problem
 
 STATE_COOKIE = "concordat-sign-in"
@@ -129,7 +129,7 @@ class OpenIdClient:
         self._signer = signer
         self._http = PunctualClient(headers={}, context=ssl.create_default_context())
         self._described: dict[str, Any] | None = None
-        self._calls = Threads(CALLS_MAX)
+        self._threads = CapacityLimiter(CALLS_MAX)
         self._confirming: set[str] = set()  # states of the sign-ins that the provider confirms now
 
     @property
@@ -137,12 +137,12 @@ class OpenIdClient:
         """True if people reach the pages by HTTPS."""
         return self._known.address.startswith("https://")
 
-    async def begin(self, request: Request, to: str) -> tuple[str, str]:
+    async def begin(self, to: str) -> tuple[str, str]:
         """Return the address of the provider's page, and the state for the browser.
 
         to: the page to show afterwards. Raises Problem.
         """
-        described = await self._calls.run(request.scope, self._describe)
+        described = await run_sync(self._describe, limiter=self._threads)
         kept = _Departure(
             self._known.issuer,
             secrets.token_urlsafe(24),
@@ -182,7 +182,7 @@ class OpenIdClient:
             raise Problem("sign-in-failed", "the provider is confirming this sign-in already")
         self._confirming.add(kept.state)
         try:
-            return await self._calls.run(request.scope, self._exchange, given["code"], kept)
+            return await run_sync(self._exchange, given["code"], kept, limiter=self._threads)
         finally:
             self._confirming.remove(kept.state)
 
@@ -316,8 +316,8 @@ class OpenIdProvider(OpenIdClient):
     async def finish(self, request: Request) -> OpenIdPerson:
         """Return the person who comes back from the provider. Raises Problem."""
         found = await self.returned(request)
-        claims = await self._calls.run(
-            request.scope, self._completed, found.claims, found.access_token
+        claims = await run_sync(
+            self._completed, found.claims, found.access_token, limiter=self._threads
         )
         return await run_sync(self._person, claims, found.to)
 

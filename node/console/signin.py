@@ -12,6 +12,7 @@ from node.console.openid import OpenIdProvider
 from node.console.sessions import COOKIE, Pauses, Session, Sessions
 from node.console.visit import EVERYBODY, Shown, Visit, WebPage
 from node.errors import Text
+from node.http.admission import client_address
 from node.http.problems import Problem
 
 OWN_FIELDS = (csrf.FIELD, "secret")
@@ -29,8 +30,7 @@ class Entrance:
 
     async def with_token(self, visit: Visit) -> Session | None:
         """Begin a session with the token that was typed. Pauses if it is wrong."""
-        place = visit.request.scope.get("state", {}).get("place")
-        address = "" if place is None else str(place.source)
+        address = client_address(visit.request.scope)
         session = self.sessions.with_token(str(visit.typed["secret"]).strip())
         if session is None:
             await self.pauses.wrong(address)
@@ -111,7 +111,7 @@ def _take_role(visit: Visit) -> Shown:
 async def _leave(visit: Visit) -> Shown:
     """Send the person to the department's provider."""
     provider = _provider(visit)
-    address, state = await provider.begin(visit.request, visit.query.get("to", ""))
+    address, state = await provider.begin(visit.query.get("to", ""))
     return Shown(address=address, status=303, headers=(provider.state_cookie(state),))
 
 

@@ -6,7 +6,8 @@ that writes takes an `Idempotency-Key` and waits until its record is certified. 
 `wait=committed` it waits only until this node has executed the record. With `dry_run=true` it only
 says whether the record would be accepted.
 
-Modules: `app` joins all parts · `access` tokens and roles · `problems` errors · `writing`
+Modules: `app` joins all parts · `server` Uvicorn · `middleware` proxy and response headers ·
+`admission` authentication and limits · `access` tokens and roles · `problems` errors · `writing`
 submission of records · `models`, `consortium_models` bodies of requests and answers · `consortium`,
 `catalog`, `grants`, `policies`, `emergencies`, `exchanges`, `bulk`, `records`, `streams`,
 `operations` the routes.

@@ -1,4 +1,4 @@
-"""Authorization: the role and the scope of a request's token, which `node.http.edge` has found."""
+"""Authorization: the role and the scope of a request's token, which admission has authenticated."""
 
 import re
 from collections.abc import Awaitable, Callable
@@ -28,17 +28,6 @@ async def _service(request: Request) -> Service:
 
 ServiceDep = Annotated[Service, Depends(_service)]
 """Each dependency costs FastAPI 50 µs a request. So other dependencies call `service_of`."""
-
-Room = Callable[[int], Awaitable[None]]
-"""Waits for room for an answer of so many bytes, and holds it until the answer was sent."""
-
-
-async def _room(request: Request) -> Room:
-    room: Room = request.scope["state"]["room"]
-    return room
-
-
-RoomDep = Annotated[Room, Depends(_room)]
 
 
 def needs(*roles: str) -> Callable[[Request], Awaitable[Token]]:

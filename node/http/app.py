@@ -3,10 +3,11 @@
 import asyncio
 
 import anyio
-from fastapi import FastAPI
+from fastapi import APIRouter, FastAPI
 from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse
+from starlette.types import ASGIApp
 
 from node.errors import NotCounted, Unavailable
 from node.http import (
@@ -31,8 +32,9 @@ from node.http import (
     transparency,
 )
 from node.http.access import Anybody
+from node.http.admission import AdmissionMiddleware, ConsoleApp
 from node.http.description import PROBLEMS, describe
-from node.http.edge import DirectRoute, Edge, WebPages
+from node.http.middleware import RequestMiddleware, TrustedProxyMiddleware
 from node.http.problems import (
     Problem,
     answer_failure,
@@ -42,26 +44,22 @@ from node.http.problems import (
     answer_uncounted,
     answer_validation,
 )
-from node.http.request_id import RequestIdMiddleware
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 
 
-def make_app(service: Service) -> RequestIdMiddleware:
-    """Make the ASGI application of one node."""
-    direct = {
-        f"/v1{route.path}": route
-        for route in (*records.router.routes, *exchanges.router.routes)
-        if isinstance(route, DirectRoute)
-    }
-    pages = _pages if service.config.console.enabled else None
-    return RequestIdMiddleware(Edge(make_routes(service), direct, service, pages))
+def make_app(service: Service) -> ASGIApp:
+    """Build the ASGI application of one node: the routes and the console, inside the middleware."""
+    make_console = _pages if service.config.console.enabled else None
+    app: ASGIApp = AdmissionMiddleware(make_routes(service), service, make_console)
+    app = RequestMiddleware(app, service.node)
+    return TrustedProxyMiddleware(app, service.node)
 
 
-async def _pages(service: Service) -> WebPages:
+async def _pages(service: Service) -> ConsoleApp:
     """Make the pages. They are imported only now: a node that nobody looks at needs none."""
 
-    def make() -> WebPages:
+    def make() -> ConsoleApp:
         from node.console.frame import Console
 
         return Console(service)
@@ -70,7 +68,7 @@ async def _pages(service: Service) -> WebPages:
 
 
 def make_routes(service: Service) -> FastAPI:
-    """Make the application with every route, but without `Edge`."""
+    """Make the application with every route, but without the middleware."""
     app = FastAPI(
         title="Concordat node",
         version="1",
@@ -120,9 +118,9 @@ def make_routes(service: Service) -> FastAPI:
     return app
 
 
-def _description(app: FastAPI) -> RouteGroup:
+def _description(app: FastAPI) -> APIRouter:
     """Make the route that returns the OpenAPI document. Like the others, it requires a token."""
-    router = RouteGroup(tags=["operations"])
+    router = APIRouter(tags=["operations"], route_class=StrictRoute)
 
     @router.get("/openapi.json", include_in_schema=False)
     def openapi(_: Anybody) -> JSONResponse:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 import msgspec
-from fastapi import Request, Response
+from fastapi import APIRouter, Request, Response
 from pydantic import BaseModel
 
 from ledger.errors import Malformed
@@ -12,14 +12,14 @@ from node.http.access import App, ServiceDep
 from node.http.media import BYTES_TYPE, taking
 from node.http.models import Hex32
 from node.http.problems import Problem
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.tokens import holder
 from node.http.writing import STOPPING, WaitQuery
 from node.replica import ports
 from node.shell.runtime import Unknown
 
-router = RouteGroup(tags=["ledger"])
+router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 
 RECORDS_MAX = 1_000
 """Limit of the records in one request."""

@@ -16,7 +16,7 @@ from typing import Annotated, TypeAlias, TypeVar
 
 import msgpack
 import msgspec
-from fastapi import Request
+from fastapi import APIRouter, Request
 from msgspec import Meta
 from pydantic import BaseModel
 
@@ -31,11 +31,11 @@ from node.http.access import App, ServiceDep
 from node.http.exchanges import check_scope
 from node.http.media import BYTES_TYPE, taking
 from node.http.problems import Problem
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.tokens import Token
 
-router = RouteGroup(prefix="/bulk", tags=["exchanges"])
+router = APIRouter(prefix="/bulk", tags=["exchanges"], route_class=StrictRoute)
 
 ENTRY_BYTES_MAX = 4_096
 """Limit of one line, and of one MessagePack map."""

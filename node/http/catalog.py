@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any
 
-from fastapi import Path, Query
+from fastapi import APIRouter, Path, Query
 
 from contracts import catalog as contract
 from contracts.adoption import DocumentKind, DocumentPublish
@@ -40,12 +40,12 @@ from node.http.reading import (
     plain,
     snapshot_of,
 )
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.tokens import Token
 from node.http.writing import Options, WriteOptions, write
 
-router = RouteGroup(tags=["catalogue"])
+router = APIRouter(tags=["catalogue"], route_class=StrictRoute)
 
 NamePath = Annotated[Name, Path()]
 

@@ -3,7 +3,7 @@
 from typing import Annotated, Any, Literal
 
 import msgspec
-from fastapi import Query
+from fastapi import APIRouter, Query
 
 from contracts import governance, keys
 from contracts.consortium import (
@@ -28,11 +28,11 @@ from node.http.access import Delegate, KeyPath, ProposalPath, Reader, ServiceDep
 from node.http.models import Decision, Verdict, Written
 from node.http.problems import Problem
 from node.http.reading import Consistent, CursorQuery, LimitQuery, page, snapshot_of
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.writing import Options, write
 from node.shell.store.leveldb import StateView
 
-router = RouteGroup(tags=["consortium"])
+router = APIRouter(tags=["consortium"], route_class=StrictRoute)
 
 _PROPOSALS = store_keys.STATE_VALUE + b"proposal/"
 _DEPARTMENTS = store_keys.STATE_VALUE + b"department/"

@@ -1,5 +1,7 @@
 """Routes of emergency grants: declare, list, confirm and review."""
 
+from fastapi import APIRouter
+
 from contracts import emergencies as contract
 from contracts.grants import grant
 from contracts.state import emergencies_list
@@ -16,10 +18,10 @@ from node.http.reading import (
     page,
     snapshot_of,
 )
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.writing import Options, write
 
-router = RouteGroup(prefix="/emergencies", tags=["emergencies"])
+router = APIRouter(prefix="/emergencies", tags=["emergencies"], route_class=StrictRoute)
 
 
 @router.post("", status_code=201)

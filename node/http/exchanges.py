@@ -4,7 +4,7 @@ import asyncio
 import json
 from typing import Annotated
 
-from fastapi import Header, Path, Query
+from fastapi import APIRouter, Header, Path, Query
 from starlette.concurrency import run_in_threadpool
 
 from contracts.catalog import QueryRefused, dataset
@@ -19,7 +19,7 @@ from node.exchange.remedies import FAILURES
 from node.exchange.retries import OtherContent
 from node.exchange.spool import Discarded
 from node.exchange.vault import NoData, Requested
-from node.http.access import App, Asker, Auditor, Room, RoomDep, ServiceDep, whole_id
+from node.http.access import App, Asker, Auditor, ServiceDep, whole_id
 from node.http.models import (
     AskedExchange,
     AskedPage,
@@ -31,13 +31,13 @@ from node.http.models import (
 )
 from node.http.problems import Problem
 from node.http.reading import PAGE_ROWS_MAX, LimitQuery, snapshot_of
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.tokens import Token
 from node.http.writing import DryRunQuery, ReasonQuery, record_look
 from node.shell.store.leveldb import StateView
 
-router = RouteGroup(prefix="/exchanges", tags=["exchanges"])
+router = APIRouter(prefix="/exchanges", tags=["exchanges"], route_class=StrictRoute)
 
 PAGE_CHUNKS = 16
 """Limit of the chunks in one answer, about 4 MiB."""
@@ -62,12 +62,11 @@ def check_scope(token: Token, dataset: str) -> None:
         raise Problem("outside-scope", f"{token.name} may use {', '.join(token.datasets)}")
 
 
-@router.post_directly("")
+@router.post("")
 async def exchange(
     service: ServiceDep,
     token: App,
     wanted: ExchangeWanted,
-    room: RoomDep,
     dry_run: DryRunQuery = False,
     timeout_ms: TimeoutQuery = None,
     idempotency_key: ExchangeKey = None,
@@ -105,7 +104,7 @@ async def exchange(
         raise Problem("key-reused", f"{idempotency_key} stands for another exchange") from None
     except ExchangeRefused as error:
         raise _problem(error) from None
-    page = await _first_page(service, received, token.name, room)
+    page = await _first_page(service, received, token.name)
     _check_token(service, token, received)
     return page
 
@@ -296,19 +295,13 @@ async def more_rows(
     return page
 
 
-async def _first_page(
-    service: ServiceDep, received: Received, app: str, room: Room
-) -> ExchangeResult:
+async def _first_page(service: ServiceDep, received: Received, app: str) -> ExchangeResult:
     """Return the first chunks of a result, and keep it if it has more.
 
-    A large result stays in the spool until there is room for its page. The node must not refuse it,
-    because its receipt counts already. Small results are not kept, so that many of them cannot
-    displace another app's rows.
+    Small results are not kept, so that many of them cannot displace another app's rows.
     """
-    page, result = None, received.result
+    page = None
     try:
-        if not result.is_small:
-            await room(result.size_bytes * min(PAGE_CHUNKS, result.count) // result.count)
         page = await _page(received, 0)
     finally:
         if page is None or page.next is None:

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Annotated, Literal
 
 import msgspec
-from fastapi import Query
+from fastapi import APIRouter, Query
 
 from contracts import grants as contract
 from contracts.grants import grant, parse_grant
@@ -40,13 +40,13 @@ from node.http.reading import (
     record_view,
     snapshot_of,
 )
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.writing import (
     Options,
     write,
 )
 
-router = RouteGroup(prefix="/grants", tags=["grants"])
+router = APIRouter(prefix="/grants", tags=["grants"], route_class=StrictRoute)
 
 VersionQuery = Annotated[
     int | None,

@@ -11,9 +11,8 @@ from collections.abc import AsyncIterator
 from typing import Annotated, Literal
 
 from anyio.to_thread import run_sync
-from fastapi import Query, Request, Response
+from fastapi import APIRouter, Query, Request, Response
 from fastapi.responses import StreamingResponse
-from fastapi.routing import APIRoute
 
 from contracts.catalog import parse_description
 from contracts.consortium import member
@@ -23,10 +22,9 @@ from node.http.access import ServiceDep
 from node.http.media import answering
 from node.http.problems import Problem
 from node.http.reading import offered, snapshot_of
-from node.http.routing import RouteGroup
 from node.http.service import Service
 
-router = RouteGroup(route_class=APIRoute, tags=["catalogue"])
+router = APIRouter(tags=["catalogue"])
 
 JSON_LD, TURTLE = "application/ld+json", "text/turtle"
 FORMATS = {"json-ld": JSON_LD, "turtle": TURTLE}

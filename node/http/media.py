@@ -9,6 +9,9 @@ BYTES_TYPE = "application/octet-stream"
 TEXT: dict[str, Any] = {"type": "string"}
 BYTES: dict[str, Any] = {"type": "string", "format": "binary"}
 
+UNBUFFERED = {"X-Accel-Buffering": "no"}
+"""Response header that tells a reverse proxy to pass a stream on without buffering it."""
+
 
 def answering(*media_types: str) -> dict[str, Any]:
     """Describe a route that answers in one of these media types."""

@@ -4,23 +4,23 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Annotated
 
-from fastapi import Query
+from fastapi import APIRouter, Query
 from starlette.concurrency import iterate_in_threadpool
 from starlette.responses import StreamingResponse
 
 from contracts.grants import grant
 from node.exchange.openings import openings
 from node.http.access import Auditor, ServiceDep, whole_id
-from node.http.media import answering
+from node.http.media import UNBUFFERED, answering
 from node.http.models import ShortId
 from node.http.problems import Problem
 from node.http.reading import snapshot_of
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.tokens import Token
 from node.http.writing import ReasonQuery, record_look
 
-router = RouteGroup(tags=["audit"])
+router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
 NDJSON = "application/x-ndjson"
 PART_BYTES = 64 * 1024
@@ -52,7 +52,9 @@ async def shown_openings(
     act = "queries-shown" if queries else "openings-shown"
     await record_look(service, token, reason, act=act, about=wanted)
     lines = _lines(service, wanted, queries=queries)
-    return StreamingResponse(_while_it_counts(service, token, lines), media_type=NDJSON)
+    return StreamingResponse(
+        _while_it_counts(service, token, lines), media_type=NDJSON, headers=UNBUFFERED
+    )
 
 
 async def _while_it_counts(

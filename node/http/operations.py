@@ -5,8 +5,7 @@ They are coroutines, so that they also answer while every thread reads the ledge
 
 from dataclasses import asdict
 
-from fastapi import Response
-from fastapi.routing import APIRoute
+from fastapi import APIRouter, Response
 from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.responses import JSONResponse
 
@@ -18,12 +17,12 @@ from node.http.media import answering
 from node.http.metrics import exposition
 from node.http.models import NodeStatus, Readiness
 from node.http.problems import Problem
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.operator.checks import is_healthy
 
-router = RouteGroup(tags=["operations"])
-open_router = RouteGroup(route_class=APIRoute, tags=["operations"])
+router = APIRouter(tags=["operations"], route_class=StrictRoute)
+open_router = APIRouter(tags=["operations"])
 
 
 @open_router.get("/healthz")

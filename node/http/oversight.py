@@ -4,7 +4,7 @@ from dataclasses import replace
 from itertools import islice
 from typing import Annotated
 
-from fastapi import Depends, Path, Query
+from fastapi import APIRouter, Depends, Path, Query
 from pydantic import BaseModel, Field
 
 from audit.alerts import Alert, NewField, Topic, alerts, closed_hours, new_fields
@@ -20,12 +20,12 @@ from node.http.access import Auditor, Reader, ServiceDep, Steward, whole_id
 from node.http.models import Decision, Hex32, Model, Name, Reason, ShortId, Verdict, Written
 from node.http.problems import Problem
 from node.http.reading import Consistent, CursorQuery, LimitQuery, page, snapshot_of
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.writing import Options, write
 from node.shell.store.leveldb import StateView
 
-router = RouteGroup(tags=["audit"])
+router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
 DAYS = 7
 """Days in which alerts are looked for: an auditor may be away for a few."""

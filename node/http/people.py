@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from anyio.to_thread import run_sync
+from fastapi import APIRouter
 
 from audit.proofs.build import Unprovable
 from audit.uses import LedgerUse, ShownUses, UnderGrant, use_at
@@ -55,14 +56,14 @@ from node.http.people_models import (
 from node.http.problems import Problem
 from node.http.proofs import newest_certified
 from node.http.reading import snapshot_of
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.tokens import Token
 from node.peers.rpc import RpcError
 from node.shell.proving import CertifiedSnapshot, NotCertified, prover_of
 from node.shell.store.leveldb import StateView
 
-router = RouteGroup(prefix="/people", tags=["people"])
+router = APIRouter(prefix="/people", tags=["people"], route_class=StrictRoute)
 
 ASK_S = 10.0
 """Longest wait for one department."""

@@ -3,7 +3,7 @@
 from itertools import islice
 from typing import Annotated
 
-from fastapi import Path
+from fastapi import APIRouter, Path
 from pydantic import BaseModel, Field
 from starlette.responses import PlainTextResponse
 
@@ -19,11 +19,11 @@ from node.http.access import Reader, ServiceDep, Steward
 from node.http.models import Decision, Hex32, Model, Name, Verdict, Written
 from node.http.problems import Problem
 from node.http.reading import Consistent, snapshot_of
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.writing import Options, write
 from node.replica.ports import StoreReader
 
-router = RouteGroup(prefix="/policies", tags=["policies"])
+router = APIRouter(prefix="/policies", tags=["policies"], route_class=StrictRoute)
 
 NamePath = Annotated[Name, Path()]
 

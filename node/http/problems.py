@@ -97,15 +97,7 @@ PROBLEMS: dict[str, Kind] = {
     "malformed-request": Kind(
         400,
         "The node cannot read this as an HTTP request.",
-        "Send HTTP/1.1; where http.tls_certificate is set, to an address with https://.",
-    ),
-    "request-timeout": Kind(
-        408, "The request did not come in time.", "Send it at once, and without long pauses."
-    ),
-    "head-too-large": Kind(
-        431,
-        "The request's line and headers are larger than this node takes.",
-        "Send fewer, or shorter ones.",
+        "Send HTTP/1.1 without an Upgrade header. In Java, select HttpClient.Version.HTTP_1_1.",
     ),
     "already-changed": Kind(
         409,

@@ -10,7 +10,7 @@ from contextlib import aclosing
 from typing import Annotated
 
 from anyio.to_thread import run_sync
-from fastapi import Query, Request, Response
+from fastapi import APIRouter, Query, Request, Response
 
 from audit.proofs.build import Prover, Unprovable
 from node.http.access import Anybody, GrantPath, Reader, RecordPath, ServiceDep
@@ -18,13 +18,13 @@ from node.http.media import BYTES_TYPE, answering
 from node.http.models import Hex32
 from node.http.problems import Problem
 from node.http.reading import snapshot_of
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.transparency import certified
 from node.shell.proving import CertifiedSnapshot, NotCertified, prover_of
 from node.shell.runtime import Node
 
-router = RouteGroup(tags=["proofs"])
+router = APIRouter(tags=["proofs"], route_class=StrictRoute)
 
 CERTIFIED_S = 2.0
 """Limit of the wait for the newest block's certificate, in seconds."""

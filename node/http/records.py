@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from fastapi import Path, Query, Request, Response
+from fastapi import APIRouter, Path, Query, Request, Response
 
 from ledger import store_keys
 from ledger.blocks import block_hash, parse_any_leaf, parse_block_header
@@ -25,16 +25,16 @@ from node.http.reading import (
     record_view,
     snapshot_of,
 )
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.transparency import certified
 from node.http.writing import DryRunQuery, WaitQuery, take_record
 
-router = RouteGroup(tags=["ledger"])
+router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 
 PAGE_BYTES_MAX = 8 * 1024 * 1024
 
 
-@router.post_directly("/records", status_code=201, openapi_extra=taking(BYTES_TYPE))
+@router.post("/records", status_code=201, openapi_extra=taking(BYTES_TYPE))
 async def submit_record(
     service: ServiceDep,
     request: Request,

@@ -16,7 +16,7 @@ from typing import Annotated
 import anyio
 import anyio.to_thread
 from cachetools import LRUCache
-from fastapi import Header, Query, Request
+from fastapi import APIRouter, Header, Query, Request
 from starlette.responses import StreamingResponse
 
 from ledger import store_keys
@@ -24,17 +24,17 @@ from ledger.blocks import parse_any_leaf
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.http.access import Reader, ServiceDep
-from node.http.media import answering
+from node.http.media import UNBUFFERED, answering
 from node.http.parameters import KindQuery
 from node.http.problems import Problem, blocks_missing
 from node.http.reading import record_view
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.tokens import Token
 from node.replica.ports import StoreReader
 from node.shell.runtime import Node
 
-router = RouteGroup(tags=["events"])
+router = APIRouter(tags=["events"], route_class=StrictRoute)
 
 STEP_LEAVES = 500
 STEP_BYTES = 256 * 1024
@@ -123,6 +123,7 @@ async def events(
     return StreamingResponse(
         _stream(service, token, request.app.state.steps, position, kind),
         media_type="text/event-stream",
+        headers=UNBUFFERED,
     )
 
 

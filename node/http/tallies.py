@@ -2,7 +2,7 @@
 
 from typing import Annotated
 
-from fastapi import Query
+from fastapi import APIRouter, Query
 from pydantic import BaseModel
 
 from audit.questions import ALWAYS
@@ -12,11 +12,11 @@ from node.http.access import Reader, ServiceDep
 from node.http.models import Name
 from node.http.parameters import check_departments
 from node.http.problems import Problem
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.shell.tallying import Tallies
 
-router = RouteGroup(prefix="/tallies", tags=["audit"])
+router = APIRouter(prefix="/tallies", tags=["audit"], route_class=StrictRoute)
 
 FromQuery = Annotated[
     int, Query(ge=ALWAYS[0], le=ALWAYS[1], description="first moment, ms since 1970")

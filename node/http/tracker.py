@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from itertools import islice
 from typing import Annotated
 
-from fastapi import Header, Query
+from fastapi import APIRouter, Header, Query
 from pydantic import AwareDatetime, BaseModel
 
 from contracts.exchanges import SIGN_IN_MAX
@@ -16,9 +16,9 @@ from node.http import people
 from node.http.access import Portal, ServiceDep
 from node.http.people_models import ENTRIES_MAX, UsesWanted
 from node.http.problems import Problem
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 
-router = RouteGroup(prefix="/v2", tags=["people"])
+router = APIRouter(prefix="/v2", tags=["people"], route_class=StrictRoute)
 
 SignInHeader = Annotated[
     str,

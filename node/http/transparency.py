@@ -8,8 +8,7 @@ certificate is the ledger's.
 import base64
 from typing import Annotated
 
-from fastapi import Path, Query, Response
-from fastapi.routing import APIRoute
+from fastapi import APIRouter, Path, Query, Response
 
 from audit.signed import show_proposal
 from ledger import store_keys
@@ -32,12 +31,12 @@ from node.http.media import BYTES_TYPE, answering
 from node.http.models import ConsistencyView, InclusionView
 from node.http.problems import Problem
 from node.http.reading import check_reaches, snapshot_of
-from node.http.routing import RouteGroup
+from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.shell.store.leveldb import stored_nodes
 
-router = RouteGroup(tags=["transparency"])
-tlog_router = RouteGroup(route_class=APIRoute, tags=["transparency"])
+router = APIRouter(tags=["transparency"], route_class=StrictRoute)
+tlog_router = APIRouter(tags=["transparency"])
 
 PAGE_BYTES_MAX = 8 * 1024 * 1024
 """Limit of the bytes that are read from the store for one page of statements."""

@@ -1,16 +1,14 @@
-"""Acceptance of connections within limits, for the apps' port and for the peers'.
+"""A TCP listener with a connection cap, used for the HTTP port and the peer port.
 
-The loop's own servers accept until the process has no descriptor left. Then the store cannot open
-its next file. Under TLS they also report no connection before its handshake is over. So a port
-accepts here, by these rules:
+The event loop's own servers accept connections until the process runs out of file descriptors, at
+which point the store cannot open its next file. With TLS they also report a connection only after
+its handshake. This listener counts every socket from the moment it is accepted:
 
-1. A port holds at most a fixed part of the process's descriptors. The rest is for the store, the
-   peers and the sources. The system's limit is read anew each time, because it can change.
-2. A connection *waits* until a client with a right to be served asks for something on it. While the
-   port is full, a new connection replaces a waiting one: the oldest of the source address that has
-   the most. So silent connections keep nobody out.
-3. If every connection is being served, a new one is refused.
-4. The connections of a port read piece by piece, in turns (`ReadScheduler`).
+1. A port holds a limited number of connections. The limit is read anew for each one.
+2. A connection is idle unless an authenticated client is being served on it. When the port is full,
+   a new connection evicts the oldest idle one of the address that has the most. Silent connections
+   therefore cannot lock clients out.
+3. If no connection is idle, the new one is closed.
 """
 
 import asyncio
@@ -69,9 +67,7 @@ class ConnectionSlot:
     """One connection's place at a port. Its protocol calls `leave` at its end.
 
     transport: None until the connection is open. served: True once a client with a token was
-    served. has_asked: True once a request without one came. turn: for which a request waits;
-    False is its result if the connection ends first. is_over: True once the connection has ended.
-    is_behind: True while bytes that have arrived wait for their turn.
+    served. is_behind: True while bytes that have arrived wait for the read scheduler.
     """
 
     def __init__(self, places: "ConnectionTable", connection: socket.socket, source: str) -> None:
@@ -80,9 +76,6 @@ class ConnectionSlot:
         self.source = source
         self.transport: asyncio.Transport | None = None
         self.served = False
-        self.has_asked = False
-        self.turn: asyncio.Future[bool] | None = None
-        self.is_over = False
         self.is_behind = False
 
     @contextlib.contextmanager
@@ -96,11 +89,8 @@ class ConnectionSlot:
             self._places.wait(self)
 
     def leave(self) -> None:
-        """Free the place, because the connection is over. A request that waits ends."""
+        """Free the place, because the connection is over."""
         self._places.leave(self)
-        self.is_over = True
-        if self.turn is not None and not self.turn.done():
-            self.turn.set_result(False)
 
     def cut(self) -> None:
         """End the connection. Both sides read its end."""
@@ -197,14 +187,13 @@ class Listener:
         tls: Callable[[], ssl.SSLContext | None],
         handshake_s: float,
         close_s: float,
-        reading: TransportOpener,
-        refusal: bytes = b"",
+        reading: TransportOpener | None = None,
     ) -> None:
         """Prepare to accept; `start` begins.
 
         places_max: returns the limit of connections. tls: returns the next connection's context.
-        handshake_s, close_s: longest time of a TLS handshake, and of its end. reading: the turns
-        of its connections. refusal: sent to a connection without a place, if there is no TLS.
+        handshake_s, close_s: longest time of a TLS handshake, and of its end. reading: opens the
+        transports in place of the event loop.
         """
         self._listener = listener
         self._make_protocol = make_protocol
@@ -213,7 +202,6 @@ class Listener:
         self._handshake_s = handshake_s
         self._close_s = close_s
         self._reading = reading
-        self._refusal = refusal
         self._opening: dict[asyncio.Task[None], socket.socket] = {}
         self._loop = asyncio.get_running_loop()
         self.places = ConnectionTable()
@@ -251,7 +239,7 @@ class Listener:
                 self._loop.remove_reader(self._listener)
                 self._loop.call_later(PAUSE_S, self._resume)
                 return
-            self._take(connection, _source(address))
+            self._take(connection, client_network(address[0]))
 
     def _resume(self) -> None:
         if self._listener.fileno() >= 0:
@@ -263,9 +251,6 @@ class Listener:
             notice_silence(connection)
         place = self.places.take(connection, source, places_max=self._places_max())
         if place is None:
-            with contextlib.suppress(OSError):
-                if self._refusal and self._tls() is None:
-                    connection.send(self._refusal)
             connection.close()
             return
         task = self._loop.create_task(self._open(connection, place))
@@ -274,23 +259,36 @@ class Listener:
 
     async def _open(self, connection: socket.socket, place: ConnectionSlot) -> None:
         """Make the connection's transport, under TLS after the handshake."""
+        protocol, tls = self._make_protocol(place), self._tls()
         try:
-            await self._reading.open(
-                connection,
-                self._make_protocol(place),
-                place=place,
-                tls=self._tls(),
-                handshake_s=self._handshake_s,
-                close_s=self._close_s,
-            )
-        except OSError:
-            # There is nothing to say of a stranger that does not finish its handshake.
+            if self._reading is not None:
+                await self._reading.open(
+                    connection,
+                    protocol,
+                    place=place,
+                    tls=tls,
+                    handshake_s=self._handshake_s,
+                    close_s=self._close_s,
+                )
+            else:
+                await self._loop.connect_accepted_socket(
+                    lambda: protocol,
+                    connection,
+                    ssl=tls,
+                    ssl_handshake_timeout=self._handshake_s if tls else None,
+                    ssl_shutdown_timeout=self._close_s if tls else None,
+                )
+        except OSError:  # not logged: any client can fail a handshake
             place.leave()
 
 
-def _source(address: tuple[str | int, ...]) -> str:
-    """Return the owner of an address. One host has a whole /64 of IPv6 addresses."""
-    host = str(address[0])
-    if ":" not in host or host.startswith("::ffff:"):
-        return host
-    return socket.inet_pton(socket.AF_INET6, host.partition("%")[0])[:8].hex()
+def client_network(host: str) -> str:
+    """Return the key under which a client address is counted.
+
+    One host controls a whole IPv6 /64 network, so that prefix is the key. Anything else, including
+    a name that a proxy has forwarded, is returned unchanged.
+    """
+    if ":" in host and not host.startswith("::ffff:"):
+        with contextlib.suppress(OSError, ValueError):
+            return socket.inet_pton(socket.AF_INET6, host.partition("%")[0])[:8].hex()
+    return host

@@ -1,13 +1,11 @@
 """Strangers and other sites attack the pages in the browser."""
 
 import re
-import socket
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 
 import httpx2
 import pytest
-from machine import needs_address
 
 from apps.developing import STEWARD, Developing
 
@@ -15,10 +13,9 @@ OWN_SITE = {"Sec-Fetch-Site": "same-origin"}
 
 
 @contextmanager
-def signed_in(node: Developing, address: str = "127.0.0.1") -> Iterator[httpx2.Client]:
-    """Sign a steward in from an address of this machine."""
-    transport = httpx2.HTTPTransport(local_address=address)
-    with httpx2.Client(base_url=node.url, headers=OWN_SITE, transport=transport) as client:
+def signed_in(node: Developing) -> Iterator[httpx2.Client]:
+    """Sign a steward in."""
+    with httpx2.Client(base_url=node.url, headers=OWN_SITE) as client:
         assert client.post("/console/waiting", data={"secret": STEWARD}).status_code == 303
         yield client
 
@@ -108,17 +105,3 @@ def test_a_form_without_the_csrf_token_of_its_session_does_nothing(node: Develop
     with signed_in(node) as client:
         client.post("/console/sign-out", data={"csrf_token": "0" * 64})
         assert client.get("/console/waiting").status_code == 200
-
-
-def test_who_sends_forms_slowly_keeps_nobody_else_from_signing_in(node: Developing) -> None:
-    needs_address("127.0.0.2")  # macOS has only 127.0.0.1
-    address = httpx2.URL(node.url)
-    head = b"POST /console HTTP/1.1\r\nHost: node\r\nContent-Length: 100\r\n\r\nsecret="
-    with ExitStack() as stack:
-        for _ in range(100):
-            slow = stack.enter_context(socket.create_connection((address.host, address.port)))
-            slow.sendall(head)
-        refused = httpx2.post(f"{node.url}/console", data={"secret": STEWARD}, headers=OWN_SITE)
-        assert refused.status_code == 429
-        assert httpx2.get(f"{node.url}/console").status_code == 401
-        stack.enter_context(signed_in(node, "127.0.0.2"))

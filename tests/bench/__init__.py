@@ -11,7 +11,7 @@ asserted nowhere.
 Modules: `wire` a plain HTTP client · `machine` costs of processes and primitives · `limit` the
 least cost of the work · `traffic` bytes between processes · `cluster` the nodes · `drive` clients
 and times · `measure` a figure · `report` tables and JSON · `records`, `bulk`, `exchanges`,
-`reading`, `growth`, `ledgers`, `attacked` workloads · `grown` a long ledger made on the disk ·
+`reading`, `growth`, `ledgers` workloads · `grown` a long ledger made on the disk ·
 `others`, `peers` other systems · `profiled` a node under a profiler · `flames` flame graphs of
 nodes. `__main__` names the workloads.
 """

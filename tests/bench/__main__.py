@@ -16,7 +16,7 @@ from pathlib import Path
 
 import click
 
-from bench import attacked, bulk, exchanges, growth, ledgers, members, others, reading, records
+from bench import bulk, exchanges, growth, ledgers, members, others, reading, records
 from bench.machine import Primitives, primitives
 from bench.report import Figure, Report
 from bench.settings import QUICK, Settings
@@ -38,7 +38,6 @@ WORKLOADS: dict[str, Workload] = {
     "i": ledgers.restarts,
     "j": growth.growth,
     "k": growth.sizes,
-    "l": attacked.health,
     "m": members.members,
 }
 

@@ -118,7 +118,7 @@ MANY = "Content-Length: 200001\r\n\r\n[" + "1," * 100_000
     [
         (200, f"GET /healthz HTTP/1.1\r\n{HOST}\r\n"),
         (200, f"GET /v1/datasets HTTP/1.0\r\n{TOKEN}\r\n"),
-        (400, "\x16\x03\x01\x02\r\n\r\n"),
+        (400, f"POST /v1/grants HTTP/1.1\r\n{TOKEN}Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n"),
         (401, f"GET /v1/status HTTP/1.1\r\n{HOST}\r\n"),
         (401, f"OPTIONS * HTTP/1.1\r\n{HOST}\r\n"),
         (401, f"POST /v1/grants HTTP/1.1\r\n{HOST}Content-Length: 4000000\r\n\r\n"),
@@ -127,7 +127,6 @@ MANY = "Content-Length: 200001\r\n\r\n[" + "1," * 100_000
         (413, f"POST /v1/grants HTTP/1.1\r\n{TOKEN}{AS_JSON}{MANY}"),
         (413, f"POST /v1/grants HTTP/1.1\r\n{TOKEN}{AS_JSON.upper()}{MANY}"),
         (422, f"POST /v1/records HTTP/1.1\r\n{TOKEN}Content-Length: 1\r\n\r\nx"),
-        (431, f"GET /healthz HTTP/1.1\r\nX: {'x' * 70_000}\r\n\r\n"),
     ],
 )
 def test_every_answer_has_headers_that_keep_browsers_from_harm(
@@ -152,7 +151,7 @@ def test_a_body_that_breaks_off_leaves_nothing_in_the_log(node: Department, path
 
 
 @pytest.mark.slow
-def test_a_node_that_stops_waits_for_no_body(tmp_path: Path) -> None:
+def test_shutdown_rejects_a_request_whose_body_never_arrives(tmp_path: Path) -> None:
     head = f"POST /v1/grants HTTP/1.1\r\n{TOKEN}Content-Length: 99\r\nExpect: 100-continue"
     with alone(tmp_path) as node:
         node.start()
@@ -188,6 +187,20 @@ def renew(node: Department, number: int) -> None:
     certificate, key = own_certificate(bytes([number]) * 32)
     (node.folder / "apps.pem").write_bytes(certificate)
     (node.folder / "apps.key").write_bytes(key)
+
+
+def test_unfinished_tls_handshakes_count_towards_the_connection_cap(tmp_path: Path) -> None:
+    files = 'tls_certificate = "apps.pem"\ntls_key = "apps.key"\n'
+    with alone(tmp_path, settings=files) as node, ExitStack() as stack:
+        renew(node, 1)
+        node.start()
+        log = node.folder / "node.log"
+        wait_for(lambda: "ready https" in log.read_text(), "the node to listen")
+        for _ in range(2 * DESCRIPTORS):
+            stack.enter_context(connect(node))
+        assert served(node)  # accepted after all the silent connections
+        assert files_of(node) < DESCRIPTORS * 3 // 4
+        assert "Traceback" not in log.read_text()
 
 
 def test_a_signal_takes_a_renewed_certificate_and_what_is_broken_changes_nothing(

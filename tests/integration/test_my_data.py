@@ -18,7 +18,7 @@ from test_indexing import EVERY_SECOND, published
 from test_people import ADA, CLEO, only_when_asked, opened, use
 
 from node.console import my_data
-from node.console.frame import STRANGERS_MAX, Console
+from node.console.frame import ANONYMOUS_THREADS_MAX, Console
 from node.console.openid import Returned
 from node.peers.rpc import RpcError
 
@@ -174,6 +174,6 @@ def test_many_requests_of_one_person_leave_most_threads_to_others(
         monkeypatch.setattr(my_data, "_listed", counting)
         async with Visitors(pair, monkeypatch).sign_in(ADA) as browser:
             await asyncio.gather(*(is_in(browser) for _ in range(20)))
-        assert most == STRANGERS_MAX
+        assert most == ANONYMOUS_THREADS_MAX
 
     run(tmp_path, scene)

@@ -10,10 +10,8 @@ from founding import founded
 from node.config import load_config
 from node.console.answers import BYTES_MAX, COUNT_MAX, FormAnswers, WrittenPage
 from node.console.frame import Console
-from node.http import edge
+from node.http import admission
 from node.http.app import make_app
-from node.http.problems import blocks_missing
-from node.http.tokens import Tokens, holder
 from node.server import running
 
 
@@ -38,41 +36,24 @@ def test_each_address_has_a_page(tmp_path: Path, path: str, status: int, words: 
     assert words in answer.text
 
 
-@pytest.mark.parametrize("lacks_blocks", [False, True])
-def test_a_person_without_a_place_reads_a_short_text_that_takes_no_thread(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lacks_blocks: bool
+def test_request_over_the_concurrency_limit_is_rejected_without_a_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def no_thread(*_: object) -> None:
-        raise AssertionError("a thread writes the answer")
+        raise AssertionError("a thread renders the response")
 
-    def check_whole(*_: object) -> None:
-        if lacks_blocks:
-            raise blocks_missing(3)
-
-    async def asked() -> httpx2.Response:
-        folder = founded(tmp_path)
-        secret = Tokens(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
-        async with running(load_config(folder / "node.toml")) as service:
-            app = make_app(service)
-            transport = httpx2.ASGITransport(app)
+    async def request() -> httpx2.Response:
+        async with running(load_config(founded(tmp_path) / "node.toml")) as service:
+            transport = httpx2.ASGITransport(make_app(service))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
-                form = {"secret": secret}
-                entered = await client.post(
-                    "/console", data=form, headers={"origin": "http://node"}
-                )
-                assert entered.status_code == 303
-                monkeypatch.setattr(Console, "in_thread", no_thread)
-                monkeypatch.setattr(edge, "REFUSAL_S", 0.0)
-                monkeypatch.setattr(edge.Edge, "_check_whole", check_whole)
-                ann = holder(service.author.department, "ann")
-                places_max = service.node.config.http.reads_max
-                with app._reads.place(ann, places_max=places_max, count=places_max // 2 + 1):
-                    return await client.get("/console/city")
+                return await client.get("/console/city")
 
-    answer = node_loop.run(asked())
-    assert answer.status_code == 429
-    assert answer.headers["retry-after"] == "1"
-    assert answer.text.endswith("Try again a moment later.")
+    monkeypatch.setattr(Console, "in_thread", no_thread)
+    monkeypatch.setattr(admission, "ANONYMOUS_REQUESTS_MAX", 0)
+    response = node_loop.run(request())
+    assert response.status_code == 503
+    assert response.headers["retry-after"] == "1"
+    assert response.text.endswith("Try again a moment later.")
 
 
 @pytest.mark.parametrize(("count", "size"), [(COUNT_MAX, 1), (32, BYTES_MAX // 32)])

@@ -51,7 +51,7 @@ def test_strangers_leave_most_threads_to_others(
         assert {each.status_code for each in answers} == {303}
 
     node_loop.run(visit())
-    assert page.most == frame.STRANGERS_MAX
+    assert page.most == frame.ANONYMOUS_THREADS_MAX
 
 
 def test_a_thread_parses_a_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,8 +7,7 @@ from collections.abc import Iterator
 import node_loop
 import pytest
 
-from node.peers.read_scheduler import ReadScheduler
-from node.system.listener import ConnectionSlot, ConnectionTable, Listener, _source, bind
+from node.system.listener import ConnectionSlot, ConnectionTable, Listener, bind, client_network
 
 
 @pytest.fixture
@@ -71,10 +70,11 @@ def test_who_has_left_is_forgotten(pair: socket.socket) -> None:
 
 
 def test_a_host_with_a_network_of_addresses_is_one_source() -> None:
-    assert _source(("2001:db8::1", 1, 0, 0)) == _source(("2001:db8::ffff:2", 2, 0, 0))
-    assert _source(("2001:db8::1", 1, 0, 0)) != _source(("2001:db8:0:1::1", 1, 0, 0))
-    assert _source(("fe80::1%eth0", 1, 0, 2)) == _source(("fe80::2%eth0", 1, 0, 2))
-    assert _source(("::ffff:10.0.0.1", 1, 0, 0)) != _source(("::ffff:10.0.0.2", 1, 0, 0))
+    assert client_network("2001:db8::1") == client_network("2001:db8::ffff:2")
+    assert client_network("2001:db8::1") != client_network("2001:db8:0:1::1")
+    assert client_network("fe80::1%eth0") == client_network("fe80::2%eth0")
+    assert client_network("::ffff:10.0.0.1") != client_network("::ffff:10.0.0.2")
+    assert client_network("not:an:address") == "not:an:address"
 
 
 def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
@@ -100,7 +100,6 @@ def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
             tls=lambda: None,
             handshake_s=1.0,
             close_s=1.0,
-            reading=ReadScheduler(),
         )
         acceptor.start()
         with socket.create_connection(listener.getsockname()):
@@ -131,7 +130,6 @@ def test_a_connection_that_comes_as_the_port_closes_is_closed_too() -> None:
             tls=lambda: None,
             handshake_s=1.0,
             close_s=1.0,
-            reading=ReadScheduler(),
         )
         acceptor.start()
         with socket.create_connection(listener.getsockname()) as client:

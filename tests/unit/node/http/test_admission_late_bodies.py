@@ -1,4 +1,4 @@
-"""`node.http.edge`: a client gains nothing if it holds back the end of a body."""
+"""`node.http.admission`: a client gains nothing if it holds back the end of a body."""
 
 import asyncio
 import json
@@ -13,7 +13,6 @@ from starlette.types import ASGIApp
 
 from node.config import load_config
 from node.console.sessions import COOKIE
-from node.http import edge
 from node.http.app import make_app
 from node.http.tokens import Tokens
 from node.server import running
@@ -94,31 +93,5 @@ def test_a_session_that_ends_before_its_form_comes_has_to_sign_in(
             assert cookie.startswith(COOKIE)
             _, _, page = await post(app, path, FORM | {"cookie": cookie}, b"title=Trees", revoke)
             assert (b'name="secret"' in page) == signs_in
-
-    node_loop.run(scene())
-
-
-def test_bodies_that_end_at_the_same_moment_are_parsed_one_by_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(edge, "BEGINNING_S", -1.0)  # the loop has no time to spare
-    folder = founded(tmp_path)
-    secret = Tokens(folder / "tokens.json").add(name="app", role="app", expires_at_ms=2**62)
-    headers, body = {"authorization": f"Bearer {secret}"}, b"[" * edge.LARGE_BYTES
-    count = 40
-
-    async def scene() -> None:
-        async with running(load_config(folder / "node.toml")) as service:
-            app, all_begun = make_app(service), asyncio.Barrier(count)
-            requests = [
-                asyncio.create_task(post(app, "/v1/exchanges", headers, body, all_begun.wait))
-                for _ in range(count)
-            ]
-            answered = 0
-            while answered < count:
-                await asyncio.sleep(0)
-                before, answered = answered, sum(each.done() for each in requests)
-                assert answered - before <= 1
-            assert {each.result()[0] for each in requests} == {422}
 
     node_loop.run(scene())

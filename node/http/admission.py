@@ -1,0 +1,336 @@
+"""Admission control: what a request must pass before it reaches a route or a console page.
+
+1. A connection cap reserves file descriptors for the store (`connection_limit`).
+2. The bearer token or the session is authenticated before the body is read.
+3. The request takes one of its principal's concurrency slots (`ConcurrencyLimiter`).
+4. The body is read up to a size limit, and the credentials are checked again.
+
+Rate limiting by address and timeouts for slow clients are the job of a reverse proxy: see
+`docker/nginx.conf` and `docs/guides/reverse-proxy.md`.
+"""
+
+import asyncio
+import re
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Protocol
+
+from starlette.datastructures import Headers
+from starlette.requests import ClientDisconnect
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from ledger.bounded import Shares
+from node.config import HttpSection
+from node.http.availability import check_backfilled, check_in_service
+from node.http.json_limits import check_json
+from node.http.problems import Problem
+from node.http.service import Service
+from node.http.tokens import Token, holder
+from node.system.listener import ConnectionSlot, client_network
+from node.system.rlimits import descriptors_max
+
+RETRY_AFTER_MS = 1_000
+
+HEALTH_PATHS = ("/healthz", "/readyz")
+"""Routes that need neither a token nor a concurrency slot."""
+
+CATALOGUE_PATH = "/catalogue"
+"""The one API route that also serves anonymous clients. It shows more to a token."""
+
+STREAM_PATHS = ("/v1/events", "/v1/openings")
+"""Routes whose responses last as long as the client keeps reading."""
+
+UPLOAD_PREFIX = "/v1/bulk/"
+"""Routes that read their bodies incrementally, so the body limit does not apply."""
+
+CONSOLE_PATHS = re.compile("/((console|docs|my-data|redoc|ui|verify)(/.*)?)?")
+"""Paths that the console serves."""
+
+SESSION_API_PATHS = re.compile(r"/v1/(grants|records)/[0-9a-f]+/proof")
+"""Routes that accept a console session in place of a token, for the console's scripts."""
+
+ANONYMOUS_REQUESTS_MAX = 512
+"""Concurrent requests without credentials. Each client address counts as one principal."""
+
+LARGE_BODY_BYTES = 64 * 1024
+LARGE_BODIES_MAX = 32
+"""Concurrent requests with a body above `LARGE_BODY_BYTES`. This bounds the memory for bodies."""
+
+ANONYMOUS_FORM_BYTES_MAX = 64 * 1024
+SESSION_FORM_BYTES_MAX = 1024 * 1024
+"""Body limits of console forms. A form may describe a whole dataset, percent-encoded."""
+
+
+def connection_limit(http: HttpSection) -> int:
+    """Return how many HTTP connections may be open, including idle ones and TLS handshakes.
+
+    Half of the process's file descriptors are reserved for the store, the peers and the sources.
+    `node.system.listener` enforces the limit when it accepts a socket. Uvicorn's own
+    `limit_concurrency` would not do: it responds with 503, but keeps accepting sockets.
+    """
+    return min(http.connections_max, descriptors_max() // 2)
+
+
+def client_address(scope: Scope) -> str:
+    """Return the client's IPv4 address or IPv6 /64 network, or "" if it is unknown."""
+    client = scope.get("client")
+    return client_network(client[0]) if client else ""
+
+
+class ConcurrencyLimiter:
+    """Limits concurrent requests of one kind, fairly among principals.
+
+    A principal may hold at most as many slots as remain free, so the first gets half of them, the
+    next a quarter, and so on. Requests beyond that are rejected, never queued.
+
+    Args:
+        kind: Plural name of the requests, for error messages.
+        limit: Returns the current total number of slots.
+    """
+
+    def __init__(self, kind: str, limit: Callable[[], int]) -> None:
+        self._kind = kind
+        self._limit = limit
+        self._quota: Shares[str] = Shares(0)
+
+    @contextmanager
+    def slot(self, principal: str) -> Iterator[None]:
+        """Hold one slot for the duration of the context.
+
+        Raises:
+            Problem: `too-many-requests` if the principal has used up its quota, or `busy` if other
+                principals hold all slots.
+        """
+        quota = self._quota
+        quota.total = self._limit()
+        if not quota.take(principal):
+            held = quota.held(principal)
+            kind = "too-many-requests" if held else "busy"
+            detail = f"too many concurrent {self._kind}; {principal} has {held} in progress"
+            raise Problem(kind, detail, retry_after_ms=RETRY_AFTER_MS)
+        try:
+            yield
+        finally:
+            quota.give_back(principal)
+
+
+class ConsoleUser(Protocol):
+    """A person who is signed in to the console."""
+
+    @property
+    def service(self) -> Service:
+        """The person's department."""
+
+    @property
+    def token(self) -> Token:
+        """The person's token, or one with the same permissions."""
+
+
+class ConsoleApp(Protocol):
+    """The console's ASGI application (`node.console.frame`)."""
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a page."""
+
+    async def refuse(self, problem: Problem, scope: Scope, receive: Receive, send: Send) -> None:
+        """Respond with an error page."""
+
+    async def refuse_briefly(
+        self, problem: Problem, scope: Scope, receive: Receive, send: Send
+    ) -> None:
+        """Respond with a plain-text error, which needs no worker thread."""
+
+    def visitor(self, cookies: str) -> ConsoleUser | None:
+        """Return the user whose session is in a Cookie header, or None."""
+
+
+class AdmissionMiddleware:
+    """Admits requests to the API and to the console.
+
+    It puts `service` and `token` into the ASGI state of an authenticated API request, and `session`
+    into that of a console request.
+
+    Args:
+        api: The application with the API routes.
+        service: The department that runs the node.
+        make_console: Builds the console on first use. None if the console is disabled.
+    """
+
+    def __init__(
+        self,
+        api: ASGIApp,
+        service: Service,
+        make_console: Callable[[Service], Awaitable[ConsoleApp]] | None = None,
+    ) -> None:
+        self._api = api
+        self._service = service
+        self._node = node = service.node
+        self._make_console = make_console
+        self._console: asyncio.Future[ConsoleApp] | None = None
+        self._writes = ConcurrencyLimiter("requests", lambda: node.config.http.requests_max)
+        self._reads = ConcurrencyLimiter("reads", lambda: node.config.http.reads_max)
+        self._streams = ConcurrencyLimiter("streams", lambda: node.config.http.streams_max)
+        self._large_bodies = ConcurrencyLimiter("large bodies", lambda: LARGE_BODIES_MAX)
+        self._anonymous = ConcurrencyLimiter("anonymous requests", lambda: ANONYMOUS_REQUESTS_MAX)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve one request."""
+        scope.setdefault("state", {})
+        if self._make_console is not None and CONSOLE_PATHS.fullmatch(scope["path"]):
+            await self._admit_to_console(scope, receive, send)
+            return
+        try:
+            await self._admit_to_api(scope, receive, send)
+        except Problem as problem:
+            await problem.response()(scope, receive, send)
+
+    async def _admit_to_api(self, scope: Scope, receive: Receive, send: Send) -> None:
+        path, headers = scope["path"], Headers(scope=scope)
+        check_in_service(self._node, path)
+        if scope["method"] == "GET":
+            check_backfilled(self._node, path)
+        if path in HEALTH_PATHS:
+            await self._api(scope, receive, send)
+            return
+        if path == CATALOGUE_PATH and not headers.get("authorization"):
+            with self._slot(scope, None):
+                await self._api(scope, receive, send)
+            return
+        service, token = await self._authenticate(path, headers)
+        scope["state"].update(service=service, token=token)
+        _check_no_upgrade(scope, headers)
+        with self._slot(scope, holder(service.author.department, token.name)) as principal:
+            if path.startswith(UPLOAD_PREFIX):
+                await self._api(scope, receive, send)
+                return
+            bytes_max = self._node.config.http.body_bytes_max
+            with ExitStack() as slots:
+                body = await self._read_body(headers, receive, bytes_max, principal, slots)
+                # The token may have been revoked while the body was arriving.
+                if (await self._authenticate(path, headers))[1] != token:
+                    raise Problem("unknown-token", f"{token.name} has changed during the request")
+                if body and "json" in headers.get("content-type", "").lower():
+                    check_json(body)
+                await self._api(scope, _replay(body, receive), send)
+
+    async def _admit_to_console(self, scope: Scope, receive: Receive, send: Send) -> None:
+        if self._console is None:
+            assert self._make_console is not None
+            self._console = asyncio.ensure_future(self._make_console(self._service))
+        console = await asyncio.shield(self._console)
+        headers = Headers(scope=scope)
+        cookies = headers.get("cookie", "")
+        user = console.visitor(cookies)
+        name = None if user is None else holder(user.service.author.department, user.token.name)
+        bytes_max = ANONYMOUS_FORM_BYTES_MAX if user is None else SESSION_FORM_BYTES_MAX
+        with ExitStack() as slots:
+            try:
+                principal = slots.enter_context(self._slot(scope, name))
+            except Problem as problem:
+                await console.refuse_briefly(problem, scope, receive, send)
+                return
+            try:
+                check_in_service(self._node, scope["path"])
+                scope["state"]["session"] = user
+                check_backfilled(self._node, scope["path"])
+                body = await self._read_body(headers, receive, bytes_max, principal, slots)
+                if user is not None:  # the session may have ended while the body was arriving
+                    scope["state"]["session"] = console.visitor(cookies)
+                await console(scope, _replay(body, receive), send)
+            except Problem as problem:
+                await console.refuse(problem, scope, receive, send)
+
+    async def _authenticate(self, path: str, headers: Headers) -> tuple[Service, Token]:
+        """Return the request's department and token. Raises Problem if it has no valid token."""
+        authorization = headers.get("authorization", "")
+        if not authorization and self._console is not None and SESSION_API_PATHS.fullmatch(path):
+            console = await asyncio.shield(self._console)
+            user = console.visitor(headers.get("cookie", ""))
+            if user is not None:
+                return user.service, user.token
+        scheme, _, secret = authorization.partition(" ")
+        if scheme.lower() != "bearer" or not secret:
+            raise Problem("no-token", "there is no bearer token")
+        for service in self._service.departments:
+            token = service.tokens.find(secret.strip())
+            if token is None:
+                continue
+            if token.expires_at_ms <= self._node.clock.now_ms():
+                raise Problem("expired-token", f"the token {token.name} has expired")
+            return service, token
+        raise Problem("unknown-token", "the token is not one of this node's")
+
+    @contextmanager
+    def _slot(self, scope: Scope, principal: str | None) -> Iterator[str]:
+        """Hold a concurrency slot, and yield whom it is charged to. Raises Problem.
+
+        The connection cap does not evict a connection while it serves an authenticated principal.
+        """
+        if principal is None:
+            client = f"the client at {client_address(scope)}"
+            with self._anonymous.slot(client):
+                yield client
+            return
+        if scope["path"] in STREAM_PATHS:
+            limiter = self._streams
+        else:
+            limiter = self._reads if scope["method"] in ("GET", "HEAD") else self._writes
+        connection: ConnectionSlot | None = scope["state"].get("connection")
+        with limiter.slot(principal), ExitStack() as stack:
+            if connection is not None:
+                stack.enter_context(connection.serving())
+            yield principal
+
+    async def _read_body(
+        self, headers: Headers, receive: Receive, bytes_max: int, principal: str, slots: ExitStack
+    ) -> bytes:
+        """Read the whole body. A large one takes a further slot, which `slots` releases.
+
+        Raises:
+            Problem: The body is too large, no slot is free, or the node is shutting down.
+            ClientDisconnect: The client disconnected first.
+        """
+        declared = headers.get("content-length", "0").strip()
+        if not declared.isdecimal() or len(declared) > 20 or int(declared) > bytes_max:
+            raise _body_too_large(bytes_max)
+        body = bytearray()
+        while True:
+            try:
+                message = await receive()
+            except asyncio.CancelledError:
+                # Uvicorn's shutdown timeout has expired. Nothing was done, so a retry is safe.
+                raise Problem("busy", "this node stops", retry_after_ms=RETRY_AFTER_MS) from None
+            if message["type"] == "http.disconnect":
+                raise ClientDisconnect
+            chunk = message.get("body", b"")
+            size = len(body) + len(chunk)
+            if size > bytes_max:
+                raise _body_too_large(bytes_max)
+            if len(body) <= LARGE_BODY_BYTES < size:
+                slots.enter_context(self._large_bodies.slot(principal))
+            body += chunk
+            if not message.get("more_body", False):
+                return bytes(body)
+
+
+def _check_no_upgrade(scope: Scope, headers: Headers) -> None:
+    """Reject a write that offers a protocol upgrade, as Java's HTTP client does by default.
+
+    Uvicorn's parser drops the body of such a request, which would then run with default values.
+    """
+    if "upgrade" in headers and scope["method"] not in ("GET", "HEAD"):
+        raise Problem("malformed-request", "the Upgrade header is not supported")
+
+
+def _body_too_large(bytes_max: int) -> Problem:
+    return Problem("body-too-large", f"a body has at most {bytes_max} bytes")
+
+
+def _replay(body: bytes, receive: Receive) -> Receive:
+    """Return a `receive` that first yields a body that was already read."""
+    pending: list[Message] = [{"type": "http.request", "body": body, "more_body": False}]
+
+    async def replay() -> Message:
+        return pending.pop() if pending else await receive()
+
+    return replay
