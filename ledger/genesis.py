@@ -68,30 +68,22 @@ class RecordKey(Format, frozen=True):
 
 
 class NodeDescription(Format, frozen=True):
-    """One node: its five public keys, each for one purpose, and its address for peers.
+    """One node: its four public keys, each for one purpose, and its address for peers.
 
     node_id: the checkpoint key, which *is* the node's id. proposal_key: signs what the node
     proposes as a leader. tls_key: the node's in TLS. publication_key: signs the node's own log of
-    the ledger, for transparency-log tools. witness_key: signs as a witness of other logs.
-    rpc_address: host:port for peers.
+    the ledger, for transparency-log tools. rpc_address: host:port for peers.
     """
 
     node_id: NodeId
     proposal_key: PublicKey
     tls_key: PublicKey
     publication_key: PublicKey
-    witness_key: PublicKey
     rpc_address: Address
 
     def keys(self) -> tuple[bytes, ...]:
         """Return every key in the order of the fields."""
-        return (
-            self.node_id,
-            self.proposal_key,
-            self.tls_key,
-            self.publication_key,
-            self.witness_key,
-        )
+        return (self.node_id, self.proposal_key, self.tls_key, self.publication_key)
 
 
 class EnrolledDepartment(Format, frozen=True):

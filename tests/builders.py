@@ -42,7 +42,7 @@ DEPARTMENTS = {
 START_MS = 1_790_000_000_000
 """Foundation time of the test consortium, in 2026."""
 
-_PURPOSES = ("checkpoint", "proposal", "tls", "publication", "witness")
+_PURPOSES = ("checkpoint", "proposal", "tls", "publication")
 _NODE_KEYS = tuple(f"0/{purpose}" for purpose in _PURPOSES)
 
 

@@ -150,7 +150,7 @@ const versioned = (at, read) => (values) => {
 
 // Parts 2, 3, 4, 9 and 10
 
-const NODE = fields("node_id proposal_key tls_key publication_key witness_key rpc_address");
+const NODE = fields("node_id proposal_key tls_key publication_key rpc_address");
 const FOUNDING = "version title created_ms departments voters settings suite";
 const DEPARTMENTS = {
   departments: each(fields("department title record_keys nodes recovery_key", { nodes: each(NODE) })),

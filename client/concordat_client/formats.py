@@ -38,7 +38,6 @@ NODE = fields(
     proposal_key=HASH,
     tls_key=HASH,
     publication_key=HASH,
-    witness_key=HASH,
     rpc_address=text(r"[A-Za-z0-9.\[\]:-]{1,253}:[0-9]{1,5}"),
 )
 _GENESIS = {

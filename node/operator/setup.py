@@ -276,6 +276,5 @@ def key_fingerprints(identity: Identity) -> dict[str, str]:
         "proposal": described.proposal_key.hex(),
         "tls": described.tls_key.hex(),
         "publication": described.publication_key.hex(),
-        "witness": described.witness_key.hex(),
         "short": sha256(described.node_id).hexdigest()[:16],
     }

@@ -8,7 +8,6 @@
 | `record.next.key` | the next record key, during a rotation                         |
 | `tls.key`         | identifies the node to its peers                               |
 | `publication.key` | the node's own transparency-log signature                      |
-| `witness.key`     | witnesses other logs                                           |
 | `secret.key`      | derives nonces, and encrypts what the node keeps for itself    |
 
 Each holds 32 bytes in hexadecimal: an Ed25519 seed (RFC 8032 §5.1.5), or the secret. If a recovery
@@ -49,7 +48,7 @@ from node.errors import ConfigInvalid, IdentityInvalid, KeysLost, Unavailable
 from node.replica.ports import Clock, StoreReader
 from node.shell.files import give_owner, private_folder, unavailable, write_whole
 
-_SIGNING = ("checkpoint", "proposal", "record", "tls", "publication", "witness")
+_SIGNING = ("checkpoint", "proposal", "record", "tls", "publication")
 _ALL = (*_SIGNING, "secret")
 _NEXT_RECORD_KEY = "record.next.key"
 _KEPT_BY_DEPARTMENT = ("record", "secret")
@@ -110,7 +109,7 @@ class Identity:
 
     def sign_all(self, message: bytes) -> tuple[bytes, ...]:
         """Sign with every key, in the order of `Department.keys()` for one node."""
-        order = ("record", "checkpoint", "proposal", "tls", "publication", "witness")
+        order = ("record", "checkpoint", "proposal", "tls", "publication")
         return tuple(self._signers[name].sign(message) for name in order)
 
     def derive(self, purpose: str, *parts: bytes) -> bytes:
@@ -127,7 +126,6 @@ class Identity:
             proposal_key=self._signers["proposal"].public_key,
             tls_key=self._signers["tls"].public_key,
             publication_key=self._signers["publication"].public_key,
-            witness_key=self._signers["witness"].public_key,
             rpc_address=rpc_address,
         )
 

@@ -213,7 +213,7 @@ def genesis_vectors() -> Iterator[Vector]:
     yield vector(
         "enrolment-file/health",
         "enrolment file",
-        "The JSON file of enrolment/health, signed by each of its six keys in their order.",
+        "The JSON file of enrolment/health, signed by each of its five keys in their order.",
         file.to_json(),
         public_keys=[key.hex() for key in file.enrolment.department.keys()],
     )

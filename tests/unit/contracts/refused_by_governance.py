@@ -34,7 +34,7 @@ from contracts.membership import (
 from ledger.genesis import EnrolledDepartment, RecordKey, SignedEnrolment
 from ledger.statements import NO_LEDGER
 
-PURPOSES = ("checkpoint", "proposal", "tls", "publication", "witness")
+PURPOSES = ("checkpoint", "proposal", "tls", "publication")
 
 
 def suspended(council: Council, name: str = STRANGER) -> Council:

@@ -12,9 +12,9 @@ from contracts.registry import CONTRACTS
 from ledger.records import parse_leaf
 
 HEIGHT, TREE_SIZE = 77, 168
-TREE_ROOT = "f36b5bb6b92bf2365f6693a58e5cb2f4dc198c2750d481be941cb92f2b403805"
-STATE_ROOT = "2ab13d9063e0d704651de3e2c18c62d41da2a1ef78a55c9aec45996fe005f87a"
-BLOCK_HASH = "abf7b8550f86c30061cc4e927165b7399899de35a1164039d6f31581a721f8c4"
+TREE_ROOT = "a5229125f3bfdc822cac3ace94eefa8f381b58020bf9b26abeb73d263cdfcb2f"
+STATE_ROOT = "b80de4d3685058c8aa4bf0a067bc38582edc04480f765c64354e5618da3aea25"
+BLOCK_HASH = "232b4e046e9e34b787a93b820bb8e3fbde148c21baef6746e2427eb1bc4aef1c"
 
 
 def test_the_golden_ledger_ends_where_it_always_has() -> None:

@@ -595,7 +595,7 @@ def test_the_recovery_key_and_the_title_that_are_enrolled_last_count(council: Co
         (node_description("health", 7),),
         new.public_key,
     )
-    purposes = ("records", "checkpoint", "proposal", "tls", "publication", "witness", "recovery")
+    purposes = ("records", "checkpoint", "proposal", "tls", "publication", "recovery")
     signers = [signer(f"health/7/{purpose}") for purpose in purposes]
     enrolment = enrolment_of(described, council.city.ledger_id, signers).signed()
     council.decide_to(AdmitNode(enrolment))

@@ -225,7 +225,7 @@ def test_an_enrolment_shows_that_every_private_key_is_held() -> None:
     short = EnrolmentFile(made.enrolment, made.enrolment_bytes, made.signatures[:-1])
     with pytest.raises(BadSignature) as caught:
         short.check()
-    assert str(caught.value) == "enrolment: 7 keys but 6 signed"
+    assert str(caught.value) == "enrolment: 6 keys but 5 signed"
     swapped = EnrolmentFile(made.enrolment, made.enrolment_bytes, made.signatures[::-1])
     with pytest.raises(BadSignature) as caught:
         swapped.check()

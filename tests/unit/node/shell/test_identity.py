@@ -82,7 +82,7 @@ def test_an_enrolment_is_signed_by_every_key(tmp_path: Path) -> None:
         http_listen="127.0.0.1:8400",
     )
     file.check()
-    assert len(file.signatures) == len(file.enrolment.department.keys()) == 6
+    assert len(file.signatures) == len(file.enrolment.department.keys()) == 5
 
 
 def test_keys_are_drawn_all_or_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
