@@ -10,53 +10,10 @@
 // "Part" means a part of docs/FORMATS.md. The contracts have checked everything
 // that voters signed, so this file names those fields and does not check them again.
 
-/** English messages by error code. `{name}` is a placeholder for one of the error's values. */
-const MESSAGES = {
-  "truncated": "It ends too early.",
-  "non-canonical-number": "A number is spelled in a second way.",
-  "unsupported-value": "It has a value that no ledger has.",
-  "too-long": "It is longer than it should be.",
-  "wrong-fields": "It has other fields than it should have.",
-  "invalid-number": "A number of it is none.",
-  "invalid-id": "An id of it is none.",
-  "damaged": "It is damaged.",
-  "wrong-format": "It is no {wanted}, or it is newer.",
-  "wrong-members": "It has other members.",
-  "unsupported-statement": "Only proofs of records, receipts and grants are checked here.",
-  "non-canonical-json": "It is not spelled as it has to be.",
-  "invalid-path": "A path is damaged.",
-  "index-out-of-range": "A place is beyond its tree.",
-  "path-too-long": "A path is too long.",
-  "not-in-ledger": "It does not stand in the ledger that the voters signed.",
-  "unknown-id": "The ledger has nothing of this id.",
-  "not-in-state": "It does not stand in the state that the voters signed.",
-  "unsupported-version": "It is newer than this check.",
-  "invalid-genesis": "It is no genesis file, or too few departments signed it.",
-  "missing-founder-signature": "{department} did not sign the genesis.",
-  "unknown-genesis-signer": "Others than the founders signed the genesis.",
-  "foreign-voter-chain": "The voter chain is another ledger's.",
-  "unordered-voter-chain": "The voter chain is out of order.",
-  "wrong-block": "Its block is another one than the voters signed.",
-  "unknown-signer": "Others signed than may.",
-  "too-few-signers": "Only {count} of {all} voters signed. Have the voters changed since?",
-  "invalid-voter-signature": "A voter's signature is false.",
-  "invalid-record-signature": "Its author did not sign the record.",
-  "no-receipts": "Its record holds no receipts.",
-  "not-a-receipt": "It is no receipt.",
-  "unsupported-browser": "This browser cannot check signatures here. Use HTTPS, or a newer browser.",
-  "wrong-ledger": "It is about another ledger.",
-  "not-an-access-log": "It is no list of uses.",
-  "missing-provider": "It does not name all offices.",
-  "missing-use": "It lacks a use.",
-  "unindexed-use": "It has a use that no office has in its index.",
-  "stale-index": "An office shows an old index.",
-  "wrong-subject": "An office looked for another person.",
-};
-
-/** An error with a stable `code` for programs, and the `values` that its message mentions. */
+/** An error with a stable `code`, such as "too-few-signers", and the `values` that describe it. */
 class CodedError extends Error {
   constructor(code, values = {}, options = {}) {
-    super(MESSAGES[code].replace(/\{(\w+)\}/g, (_, name) => values[name]), options);
+    super(code, options);
     this.code = code;
     this.values = values;
   }

@@ -10,8 +10,6 @@ from node.console.verify import KINDS, REASONS
 def test_the_page_has_a_message_for_every_error_code(project: Path) -> None:
     scripts = (project / "client" / "browser" / name for name in ("verify.js", "uses.js"))
     source = "".join(each.read_text(encoding="utf-8") for each in scripts)
-    messages = dict(re.findall(r'^  "([a-z-]+)": "(.+)",$', source, re.MULTILINE))
-    assert messages == REASONS
     raised = r'(?:require\(.*, |new (?:Refused|Unchecked)\()"([^"]+)"(?:, {.*})?\);$'
     assert set(re.findall(raised, source, re.MULTILINE)) == set(REASONS)
 
