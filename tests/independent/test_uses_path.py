@@ -75,7 +75,7 @@ def accused_of(statement: Any) -> str:
     [tag], [blinding] = chunks(statement["tag"], 32), chunks(statement["blinding"], 32)
     role = b"concordat/commitment/v1\x00subject\x00"
     reached, place = digest(b"\x00" + digest(role + ledger_id + blinding + tag)), statement["leaf"]
-    *_, subjects, subjects_root, _, _ = msgpack.unpackb(item)
+    *_, subjects, subjects_root, _ = msgpack.unpackb(item)
     last = subjects - 1
     for sibling in chunks(statement["leaf_path"], 32):
         if place % 2 or place == last:
