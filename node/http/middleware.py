@@ -1,6 +1,7 @@
 """ASGI middleware for every request: proxy headers, response headers, failures and metrics."""
 
 import ipaddress
+import re
 import secrets
 import time
 
@@ -16,6 +17,8 @@ from node.http.problems import SAFE_HEADERS, Problem
 from node.shell.runtime import Node
 
 log = structlog.get_logger("concordat")
+
+_VALID_REQUEST_ID = re.compile(r"[A-Za-z0-9._-]{1,64}")
 
 
 class TrustedProxyMiddleware:
@@ -60,7 +63,9 @@ class TrustedProxyMiddleware:
 class RequestMiddleware:
     """Adds the standard response headers, maps unhandled errors to 500 and records metrics.
 
-    Every response carries a random `X-Request-ID`, which the log repeats if the request fails.
+    Every response carries an `X-Request-ID`, which the log repeats if the request fails. A valid ID
+    in the request is echoed, so that the client can match the response to it: 1 to 64 letters,
+    digits, dots, hyphens or underscores. Otherwise the ID is random.
     """
 
     def __init__(self, app: ASGIApp, node: Node) -> None:
@@ -69,7 +74,9 @@ class RequestMiddleware:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one request."""
-        request_id = secrets.token_hex(8)
+        request_id = Headers(scope=scope).get("x-request-id", "")
+        if not _VALID_REQUEST_ID.fullmatch(request_id):
+            request_id = secrets.token_hex(8)
         started_s = time.monotonic()
         status: int | None = None
 

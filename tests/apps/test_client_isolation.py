@@ -208,9 +208,9 @@ def test_a_valid_proof_of_something_else_is_rejected(node: Developing) -> None:
             client.prove_grant(node.grant_id)
 
 
-@pytest.mark.parametrize(("sent", "echoed"), [("a-1", "a-1"), ("a 1", None), ("a" * 65, None)])
+@pytest.mark.parametrize(("sent", "echoed"), [("a-1", True), ("a 1", False), ("a" * 65, False)])
 def test_the_node_echoes_valid_request_ids_even_in_errors(
-    node: Developing, sent: str, echoed: str | None
+    node: Developing, sent: str, echoed: bool
 ) -> None:
     response = httpx2.get(f"{node.url}/v1/grants", headers={"X-Request-Id": sent}, trust_env=False)
-    assert (response.status_code, response.headers.get("X-Request-Id")) == (401, echoed)
+    assert (response.status_code, response.headers["X-Request-Id"] == sent) == (401, echoed)
