@@ -96,10 +96,11 @@ bench: $(PEERS) ## Speed on real nodes, with ratios to the limit (QUICK=1, WORKL
 leader-loss: $(STAMP) ## How long nobody can write after kill -9 of the leader (KILLS=50); etcd beside it, if there
 	PYTHONPATH=tests:examples $(BIN)/python -m bench.leader_loss --kills $(or $(KILLS),50)
 
-docs: $(STAMP) ## Write the parts of the documents that the code knows
-	PYTHONPATH=tests:examples $(BIN)/python -m documents
+docs: $(STAMP) ## Regenerate the reference pages and build the site in site/ (CHECK=1 fails on stale pages instead)
+	PYTHONPATH=tests:client:examples $(BIN)/python -m docs.generate $(if $(CHECK),--check)
+	$(BIN)/mkdocs build --strict
 
-pictures: $(STAMP) ## Take the pictures in docs/pictures anew, from a city that runs
+pictures: $(STAMP) ## Take the pictures in docs/images anew, from a city that runs
 	PYTHONPATH=tests:client:examples $(BIN)/python -m browser.pictures
 
 words: $(STAMP) ## Collect the texts of the pages for translation
@@ -113,4 +114,4 @@ fmt: $(STAMP) ## Format the code
 	$(BIN)/ruff check --fix .
 
 clean: ## Remove .venv and what tools left
-	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache
+	rm -rf $(VENV) site .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache

@@ -5,7 +5,7 @@ tags) and to the request (a commitment to fields and query). An opening shows th
 blinding. If the auditor may see people's identifiers, it also shows the query, with the proofs of
 the tags of the persons whom it names. A tag has no name in it, but it can help somebody to guess
 the person: it shows if two exchanges under one grant were about the same one. Any exchange software
-can write this format, a node's or a department's own (docs/FORMATS.md, "Openings").
+can write this format, a node's or a department's own (docs/reference/formats.md, "Openings").
 """
 
 from collections.abc import Iterable, Iterator

@@ -7,7 +7,7 @@ Lines are taken in the order of the ledger, so nobody is listed for data that ca
 
 The result is an upper bound of what went through Concordat. A query may ask for fewer fields than
 were granted. An exchange that was taken back counts. A ledger does not show what a department does
-with data beyond what it declares (docs/THREAT_MODEL.md).
+with data beyond what it declares (docs/internals/threat-model.md).
 """
 
 from collections.abc import Iterator

@@ -233,7 +233,7 @@ def _own(
 
 
 class _Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A Raft entry as a store keeps it: a RaftEntry of docs/FIELDS.md."""
+    """A Raft entry as a store keeps it: a RaftEntry of docs/reference/format-fields.md."""
 
     term: Natural
     index: Natural
@@ -258,7 +258,7 @@ _LOGGED = msgspec.msgpack.Decoder(tuple[_Entry, Hash])
 
 
 class _Shown(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A proposal as a running node shows it: signed values without the entry (FORMATS.md 15)."""
+    """A proposal as a running node shows it: signed values without the entry (formats.md 15)."""
 
     proposer: NodeId
     term: Natural

@@ -51,7 +51,7 @@ FilePath = click.Path(path_type=Path, dir_okay=False)
     "--set",
     "settings",
     multiple=True,
-    help="name=value, such as lying-voters=1; see docs/FIELDS.md.",
+    help="name=value, such as lying-voters=1; see docs/reference/format-fields.md.",
 )
 def assemble(
     enrolments: tuple[Path, ...],

@@ -36,7 +36,7 @@ def gaps(
 
     TARGET is a data directory or copy, an export, or a running node's URL. The command verifies it
     in full first, and reads it up to its newest certificate. A gap is a reason to ask both sides.
-    Exit 1 if there is one. Codes: docs/ERRORS.md.
+    Exit 1 if there is one. Codes: docs/reference/errors.md.
 
     \b
     concordat audit gaps public --genesis genesis.json \\

@@ -225,7 +225,9 @@ def publish_document(writer: Writer, kind: str, file: Any) -> None:
     try:
         content = json.load(file)
     except ValueError as error:
-        raise Failure(f"{file.name} is not JSON: {error}", "See docs/HTTP.md.") from None
+        raise Failure(
+            f"{file.name} is not JSON: {error}", "See docs/reference/http-api.md."
+        ) from None
     writer.post(f"/v1/documents/{kind}", content)
 
 

@@ -96,7 +96,7 @@ def _all_records(files: tuple[Path, ...]) -> Iterator[object]:
         try:
             yield from records(file.read_text(encoding="utf-8"))
         except ValueError as error:
-            raise Failure(f"{file} is not JSON: {error}", "See docs/CLI.md.") from None
+            raise Failure(f"{file} is not JSON: {error}", "See docs/reference/cli.md.") from None
 
 
 def _grants(file: Path) -> dict[tuple[str, str], str]:
@@ -105,7 +105,7 @@ def _grants(file: Path) -> dict[tuple[str, str], str]:
         return {(each["client"], each["service"]): each["grant_id"] for each in listed}
     except (ValueError, KeyError, TypeError):
         raise Failure(
-            f"{file} is no list of client, service and grant_id", "See docs/CLI.md."
+            f"{file} is no list of client, service and grant_id", "See docs/reference/cli.md."
         ) from None
 
 

@@ -392,4 +392,6 @@ def _json(file: Any) -> Any:
     try:
         return json.load(file)
     except ValueError as error:
-        raise Failure(f"{file.name} is not JSON: {error}", "See docs/FIELDS.md.") from None
+        raise Failure(
+            f"{file.name} is not JSON: {error}", "See docs/reference/format-fields.md."
+        ) from None

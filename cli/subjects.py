@@ -104,7 +104,7 @@ def subjects(
     The provider's node enforces the limits that need content: how many people a grant may be about
     over its life, and that a query names them. This command checks that it did. It counts a tag
     only if a receipt on the ledger commits to it, and names what is not shown. Codes:
-    docs/ERRORS.md.
+    docs/reference/errors.md.
     """
     genesis = read_genesis(genesis_path)
     with _lines(shown) as lines, certified(target, token, genesis) as source:

@@ -38,7 +38,7 @@ The driver's duties:
 - It never executes an entry twice: it stores `applied` in the same write as the entry's effects.
 - It stores an installed state, `applied` and the next `take_unwritten` in one write (R40).
 
-R1 to R53 are mistakes that implementations of Raft have made: docs/PITFALLS.md.
+R1 to R53 are mistakes that implementations of Raft have made: docs/internals/pitfalls.md.
 
 The core holds each message back until the data that the message rests on is durable:
 

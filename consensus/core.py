@@ -621,8 +621,9 @@ class Raft:
     def _answer_vote(self, sender: NodeId, request: m.VoteRequest) -> None:
         """Grant or refuse a vote.
 
-        A node answers even if it has not yet learned that it is a voter (R32 in docs/PITFALLS.md).
-        A term that had a leader gets no further vote: the disk may have lost the first one.
+        A node answers even if it has not yet learned that it is a voter (R32 in
+        docs/internals/pitfalls.md). A term that had a leader gets no further vote: the disk may
+        have lost the first one.
         """
         free = self._vote == sender or (self._vote is None and self._led_term < self._term)
         if free and self._may_elect(request.last_index, request.last_term, request.time_ms):

@@ -177,8 +177,8 @@ class Void(Format, frozen=True, tag=3):
 class Denial(Format, frozen=True, tag=4):
     """A request for an exchange that the provider refused, or could not serve.
 
-    request: commitment. code: the cause, as docs/ERRORS.md explains it. count: number of equal
-    requests that this item stands for: of a flood, or of a minute in which the source failed.
+    request: commitment. code: the cause, as docs/reference/errors.md explains it. count: number of
+    equal requests that this item stands for: of a flood, or of a minute in which the source failed.
     """
 
     exchange_id: Hash

@@ -102,7 +102,8 @@ REFUSALS: dict[str, Explanation] = {
         "The attachment is missing, unexpected, or not the one that the header announces.", _RESEND
     ),
     "unknown-kind": Explanation(
-        "No contract in force knows this kind of record.", "See docs/FIELDS.md for the kinds."
+        "No contract in force knows this kind of record.",
+        "See docs/reference/format-fields.md for the kinds.",
     ),
     "malformed-body": Explanation(
         "The body is not in the canonical form of this kind of record.", _RESEND
@@ -155,7 +156,7 @@ REFUSALS: dict[str, Explanation] = {
     ),
     "invalid-setting": Explanation(
         "There is no such setting, genesis fixed it, or it cannot have this value.",
-        "See docs/FIELDS.md for the settings and their bounds.",
+        "See docs/reference/format-fields.md for the settings and their bounds.",
     ),
     "limit-reached": Explanation(
         "There are as many of them as a consortium or department may have.",

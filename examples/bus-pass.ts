@@ -3,7 +3,7 @@
 //     npx -p typescript@5 tsc --target es2022 --module es2022 --strict --outDir build examples/bus-pass.ts
 //     URL=… TOKEN=… GRANT=… node build/bus-pass.js SYN-0001 SYN-0002
 //
-// `concordat-node dev` prints them; docs/APPS.md leads there step by step.
+// `concordat-node dev` prints them; docs/guides/building-an-application.md leads there step by step.
 
 declare const process: { env: Record<string, string>; argv: string[]; exitCode: number };
 

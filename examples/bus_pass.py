@@ -4,7 +4,8 @@ It asks the registry whether the applicant is registered.
 
     URL=… TOKEN=… GRANT=… GENESIS=… python examples/bus_pass.py SYN-0001 SYN-0002
 
-`concordat-node dev` prints these four; docs/APPS.md leads there step by step.
+`concordat-node dev` prints these four; docs/guides/building-an-application.md leads there step by
+step.
 """
 
 import os

@@ -18,5 +18,6 @@ package of Concordat, so an auditor can use it alone.
 | keys of a node's store, and reading from it  | `store_keys`                                      |
 | containers with a limit                      | `bounded`                                         |
 
-`docs/FORMATS.md` has the rules, `docs/FIELDS.md` the fields of each format.
+`docs/reference/formats.md` has the rules, `docs/reference/format-fields.md` the fields of each
+format.
 """

@@ -38,7 +38,8 @@ from ledger.types import Height, LeafIndex
 # Plain hashes are spread evenly. Values under such names would lie all over the state tree, and all
 # over a store that keeps its keys in order. The store would then rewrite more for each record the
 # longer the ledger is. So a record's id begins with the time at which the record was made, and a
-# state key that ends with such an id has a place that begins in the same way (docs/adr/0016).
+# state key that ends with such an id has a place that begins in the same way
+# (docs/internals/decisions/0016).
 #
 #     record id = span (2 bytes) ‖ SHA-256(header bytes) without its first 2 bytes
 #     span      = created_ms ÷ 4,096, rounded down, modulo 65,536

@@ -642,7 +642,7 @@ def replace_identity(
 
     Stop the node first. The command sets old keys and store aside, makes new keys, an empty store
     and an enrolment, and prints what another member has to propose. The secret that opens the vault
-    stays. docs/GOVERNANCE.md has every step.
+    stays. docs/guides/governance.md has every step.
     """
     from node.operator import renewal
 

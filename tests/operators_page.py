@@ -1,8 +1,9 @@
-"""The commands of docs/OPERATIONS.md. Tests run them as they are written there.
+"""Extracts commands from the pages in docs/guides, so that tests run them exactly as documented.
 
-A test names a command by its beginning (`page_command`), or a line by its beginning if it runs all
-commands of that line (`page_text`). `tests/test_docs.py` looks for these calls, and fails if the
-page has a command that no test names.
+A test selects one command by its prefix (`page_command`, `page_line`), or all commands of a line
+by the line's prefix (`page_text`). `tests/test_docs.py` collects these calls and fails if a guide
+in `TESTED_GUIDES` has a command that no test selects. For that check to see a call, the prefix and
+the `guide` keyword must be string literals.
 """
 
 import re
@@ -12,41 +13,67 @@ from pathlib import Path
 
 from demo.cluster import program
 
-PAGE = Path(__file__).resolve().parent.parent / "docs" / "OPERATIONS.md"
+GUIDES = Path(__file__).resolve().parent.parent / "docs" / "guides"
+DEFAULT_GUIDE = "operating-a-node.md"
 PROGRAMS = "age|concordat|concordat-node|journalctl|systemctl"
 CODE = re.compile(rf"^ {{4,}}(\S.*)$|`((?:{PROGRAMS}) [^`]+)`", re.MULTILINE)
 
 
 def commands_in(text: str) -> list[str]:
-    """Return the commands of a text: indented lines, and code in sentences."""
+    """Return the commands in text outside fenced blocks: indented lines and inline code."""
     return [line or code for line, code in CODE.findall(text)]
 
 
-def passages() -> Iterator[tuple[str, list[str]]]:
-    """Yield every line of the page with its commands."""
-    for line in PAGE.read_text(encoding="utf-8").splitlines():
-        yield line.strip(), commands_in(line)
+def parse(markdown: str) -> Iterator[tuple[str, list[str]]]:
+    """Yield each line of a page with the commands that it contains.
+
+    In a `console` block, commands start with "$ " and other lines are output. In an `sh` block,
+    every line but a comment is a command. Blocks in other languages contain no commands. Lines
+    that end with a backslash are joined with the next line.
+    """
+    language: str | None = None
+    for raw in re.sub(r" *\\\n *", " ", markdown).splitlines():
+        line = raw.strip()
+        if line.startswith("```"):
+            language = line.removeprefix("```") if language is None else None
+        elif language is None:
+            yield line, commands_in(raw)
+        elif language == "console" and line.startswith("$ "):
+            yield line, [line.removeprefix("$ ")]
+        elif language == "sh" and line and not line.startswith("#"):
+            yield line, [line]
+        else:
+            yield line, []
 
 
-def page_text(beginning: str) -> str:
-    """Return the page's line that begins so."""
-    [found] = [line for line, _ in passages() if line.startswith(beginning)]
+def passages(guide: str = DEFAULT_GUIDE) -> Iterator[tuple[str, list[str]]]:
+    """Yield each line of a guide with its commands."""
+    return parse((GUIDES / guide).read_text(encoding="utf-8"))
+
+
+def page_text(beginning: str, *, guide: str = DEFAULT_GUIDE) -> str:
+    """Return the only line of a guide that starts with `beginning`."""
+    [found] = [line for line, _ in passages(guide) if line.startswith(beginning)]
     return found
 
 
-def page_line(beginning: str) -> str:
-    """Return the page's command that is exactly this, or else the only one that begins so."""
-    every = dict.fromkeys(each for _, commands in passages() for each in commands)
-    [found] = (
-        [beginning]
-        if beginning in every
-        else [each for each in every if each.startswith(beginning)]
-    )
+def page_line(beginning: str, *, guide: str = DEFAULT_GUIDE) -> str:
+    """Return the command that equals `beginning`, or else the only one that starts with it."""
+    commands = {command for _, found in passages(guide) for command in found}
+    if beginning in commands:
+        return beginning
+    [found] = [command for command in commands if command.startswith(beginning)]
     return found
 
 
-def page_command(beginning: str, instead: Mapping[str, object] | None = None) -> list[str]:
-    """Return the words of a command for this installation, with other words instead of some."""
-    name, *words = shlex.split(page_line(beginning))
-    assert set(instead or ()) <= set(words), f"{name} {words} lacks some of {instead}"
+def page_command(
+    beginning: str, instead: Mapping[str, object] | None = None, *, guide: str = DEFAULT_GUIDE
+) -> list[str]:
+    """Return a command as an argument list for this installation.
+
+    Args:
+        instead: Replacements for arguments, such as paths. Each key must occur in the command.
+    """
+    name, *words = shlex.split(page_line(beginning, guide=guide))
+    assert set(instead or ()) <= set(words), f"{name} {words} is missing some of {instead}"
     return program(name, *(str((instead or {}).get(word, word)) for word in words))

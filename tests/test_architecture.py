@@ -1,4 +1,4 @@
-"""Checks of the arrows in docs/ARCHITECTURE.md at run time, by the modules that a core imports."""
+"""Checks the import rules of architecture.md at run time."""
 
 import ast
 import subprocess

@@ -10,12 +10,12 @@ from functools import cache
 from pathlib import Path
 from typing import Any, get_args
 
-import documents
 import operators_page
 import pytest
 
 from contracts.membership import ACTIONS
 from contracts.refusals import REFUSALS
+from docs.generate import pages as documents
 from ledger.checkpoints import signatures_needed
 from ledger.evidence import Evidence
 from node.config import SECTIONS
@@ -102,12 +102,14 @@ def test_every_code_that_is_raised_is_explained_and_no_other_is() -> None:
 
 
 def test_every_health_check_is_in_the_table() -> None:
-    table = re.findall(r"^\| `([a-z]+)` \|.*\|.*\|$", part(read("OPERATIONS.md"), HEALTHY), re.M)
+    table = re.findall(
+        r"^\| `([a-z]+)` \|.*\|.*\|$", part(read("guides/operating-a-node.md"), HEALTHY), re.M
+    )
     assert codes_in("node", "HealthCheck", "failure") == set(table)
 
 
 def test_every_action_of_a_proposal_is_in_the_table() -> None:
-    rows = re.findall(r"^\| (`[a-z-]+`(?:, `[a-z-]+`)*) \|", read("HTTP.md"), re.M)
+    rows = re.findall(r"^\| (`[a-z-]+`(?:, `[a-z-]+`)*) \|", read("reference/http-api.md"), re.M)
     listed = {name for row in rows for name in re.findall("[a-z-]+", row)}
     assert {rule.name for rule in ACTIONS.values()} <= listed
 
@@ -122,12 +124,12 @@ def test_what_the_code_says_of_itself_is_up_to_date(page: Path) -> None:
 
 
 def test_every_route_is_in_one_of_the_tables() -> None:
-    page = read("HTTP.md")
+    page = read("reference/http-api.md")
     assert [name for name in documents.roles() if f"`{name}`" not in page] == []
 
 
 def test_the_costs_of_more_signatures_are_those_of_the_rule() -> None:
-    text = part(read("THREAT_MODEL.md"), "Lying voters and what certificates cost")
+    text = part(read("internals/threat-model.md"), "Lying voters and what certificates cost")
     rows = [
         tuple(map(int, row)) for row in re.findall(r"^" + r"\| (\d+) " * 5 + r"\|$", text, re.M)
     ]
@@ -205,8 +207,10 @@ def test_links_resolve() -> None:
 
 
 def test_every_decision_record_is_listed() -> None:
-    listed = set(links(DOCS / "adr" / "README.md"))
-    records = {path.name for path in (DOCS / "adr").glob("*.md")} - {"README.md"}
+    listed = set(links(DOCS / "internals" / "decisions" / "README.md"))
+    records = {path.name for path in (DOCS / "internals" / "decisions").glob("*.md")} - {
+        "README.md"
+    }
     assert sorted(records - listed) == []
 
 
@@ -214,7 +218,7 @@ def test_every_test_that_the_threat_model_or_a_pitfall_names_exists() -> None:
     defined: set[str] = set()
     for path in (ROOT / "tests").rglob("test_*.py"):
         defined |= set(re.findall(r"^def (test_\w+)\(", path.read_text(encoding="utf-8"), re.M))
-    for page in ("THREAT_MODEL.md", "PITFALLS.md"):
+    for page in ("internals/threat-model.md", "internals/pitfalls.md"):
         named = set(re.findall(r"`(test_\w+)`", read(page)))
         assert named, page
         assert sorted(named - defined) == [], page
@@ -222,7 +226,7 @@ def test_every_test_that_the_threat_model_or_a_pitfall_names_exists() -> None:
 
 def numbered() -> list[str]:
     """Return the numbers of pitfalls and promises in their tables, such as "R1" and "P7"."""
-    tables = read("PITFALLS.md") + read("THREAT_MODEL.md")
+    tables = read("internals/pitfalls.md") + read("internals/threat-model.md")
     return re.findall(r"^\| \*\*([RAP][0-9]+)\*\* ", tables, re.M)
 
 
@@ -254,7 +258,7 @@ def texts() -> Iterator[Path]:
 
 
 def test_every_file_that_the_architecture_or_a_pitfall_names_exists() -> None:
-    pages = read("ARCHITECTURE.md") + read("PITFALLS.md")
+    pages = read("internals/architecture.md") + read("internals/pitfalls.md")
     named = set(re.findall(r"`((?:[a-z_]+/)+[a-z_]+\.(?:py|toml))`", pages))
     assert [name for name in sorted(named) if not (ROOT / name).is_file()] == []
 
@@ -267,23 +271,46 @@ def test_every_command_that_a_remedy_names_exists() -> None:
     assert [name for name in named if name not in documents.commands()] == []
 
 
-def test_every_command_of_the_operators_page_is_run_by_a_test() -> None:
+TESTED_GUIDES = [operators_page.DEFAULT_GUIDE]
+"""File names of the guides whose commands must all be run by tests."""
+
+
+@pytest.mark.parametrize("guide", TESTED_GUIDES)
+def test_every_command_in_a_guide_is_run_by_a_test(guide: str) -> None:
     run: set[str] = set()
-    for path in sorted((ROOT / "tests").rglob("test_*.py")):
-        text = path.read_text(encoding="utf-8")
-        for name, beginning in re.findall(r"\b(page_(?:text|line|command))\(\s*\"(.+?)\"", text):
-            if name == "page_text":
-                run |= set(operators_page.commands_in(operators_page.page_text(beginning)))
-            else:
-                run.add(operators_page.page_line(beginning))
-    names = documents.commands()  # a sentence may speak of a command without running it
-    for line, commands in operators_page.passages():
+    for call in calls_in("tests"):
+        function = getattr(call.func, "attr", getattr(call.func, "id", ""))
+        beginning = literal(call.args[0])
+        keywords = {keyword.arg: literal(keyword.value) for keyword in call.keywords}
+        if beginning is None or keywords.get("guide", operators_page.DEFAULT_GUIDE) != guide:
+            continue
+        if function == "page_text":
+            run.update(operators_page.commands_in(operators_page.page_text(beginning, guide=guide)))
+        elif function in {"page_line", "page_command"}:
+            run.add(operators_page.page_line(beginning, guide=guide))
+    names = documents.commands()  # a sentence may mention a command without running it
+    for line, commands in operators_page.passages(guide):
         left = [command for command in commands if command not in run and command not in names]
-        assert left == [], f"no test runs what docs/OPERATIONS.md says: {line}"
+        assert left == [], f"no test runs this command from docs/guides/{guide}: {line}"
+
+
+def test_commands_are_found_in_shell_blocks_indented_blocks_and_sentences() -> None:
+    page = (
+        "Run `concordat status --json`.\n\n    make demo\n\n"
+        "```console\n$ concordat-node check \\\n    --json\noutput\n```\n"
+        "```sh\n# comment\nsystemctl reload concordat\n```\n"
+        "```nginx\nserver {\n    listen 443;\n}\n```\n"
+    )
+    assert [command for _, found in operators_page.parse(page) for command in found] == [
+        "concordat status --json",
+        "make demo",
+        "concordat-node check --json",
+        "systemctl reload concordat",
+    ]
 
 
 def test_the_code_of_each_rule_that_the_architecture_names_exists() -> None:
-    rules = part(read("ARCHITECTURE.md"), "Rules and their code")
+    rules = part(read("internals/architecture.md"), "Rules and their code")
     named = re.findall(r"^\| .+ \| `(.+)` \| `(.+)` \|$", rules, re.M)
     assert len(named) >= 12
     for path, function in named:

@@ -7,7 +7,7 @@
 // file; and, once the voters have changed, its voter chain. `verify` throws Refused if the proof
 // proves nothing. Web Crypto needs a secure context: HTTPS, localhost or a file.
 //
-// "Part" means a part of docs/FORMATS.md. The contracts have checked everything
+// "Part" means a part of docs/reference/formats.md. The contracts have checked everything
 // that voters signed, so this file names those fields and does not check them again.
 
 /** An error with a stable `code`, such as "too-few-signers", and the `values` that describe it. */

@@ -18,7 +18,7 @@ a node. Every error is a `ConcordatError` with a code and a remedy.
     synchronous, asynchronous   the methods that an app calls
     receipts, proofs, contents  checks of records, proof files and rows
     trust, memory               the ledger's voters, and the newest checkpoint seen
-    formats, encoding, hashing  bytes, as in docs/FORMATS.md
+    formats, encoding, hashing  bytes, as in docs/reference/formats.md
 """
 
 from concordat_client.asynchronous import AsyncClient

@@ -191,11 +191,11 @@ class AsyncClient:
         """Get data under a grant.
 
         purpose: the grant's. case: the number under which this department finds the exchange again.
-        query: as in docs/HTTP.md, {"where": {"id_number": "SYN-000100"}}. fields: by default all
-        granted ones. actor: a pseudonym of the official or service that acts, by default the
-        token's name. key: names this exchange (1 to 64 printable characters). For ten minutes, a
-        retry with this key gets the same answer and receipt, also after a restart of the app. By
-        default each call is a new exchange. Raises ConcordatError.
+        query: as in docs/reference/http-api.md, {"where": {"id_number": "SYN-000100"}}. fields: by
+        default all granted ones. actor: a pseudonym of the official or service that acts, by
+        default the token's name. key: names this exchange (1 to 64 printable characters). For ten
+        minutes, a retry with this key gets the same answer and receipt, also after a restart of the
+        app. By default each call is a new exchange. Raises ConcordatError.
         """
         body: dict[str, Any] = {"grant_id": grant_id, "purpose": purpose, "case": case}
         body |= {"query": dict(query or {}), "fields": fields}
@@ -383,11 +383,11 @@ class AsyncClient:
 
     async def publish(self, offer: Mapping[str, Any], *, key: str | None = None) -> Written:
         """Offer a dataset to the other departments, with a steward's token. offer: as in
-        docs/HTTP.md."""
+        docs/reference/http-api.md."""
         return _written(await self._post("/v1/datasets", dict(offer), key))
 
     async def grants(self, **filters: str) -> AsyncIterator[Grant]:
-        """List grants. filters: `consumer`, `provider`, `status` and others of docs/HTTP.md."""
+        """List grants. filters: `consumer`, `provider`, `status` and others of http-api.md."""
         async for each in self._pages("/v1/grants", **{"consistent": "true"} | filters):
             yield cast("Grant", each)
 
@@ -411,7 +411,7 @@ class AsyncClient:
         part: GrantPart | None = None,
         key: str | None = None,
     ) -> Written:
-        """Decide about a grant, or comment on it. Some decisions need a reason (docs/HTTP.md).
+        """Decide about a grant, or comment on it. Some decisions need a reason (http-api.md).
 
         part: with "approve", approves less than was requested.
         """

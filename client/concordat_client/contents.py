@@ -1,4 +1,4 @@
-"""The check that rows are those that a receipt commits to (docs/FORMATS.md, parts 2 and 11).
+"""The check that rows are those that a receipt commits to (formats.md, parts 2 and 11).
 
 The provider sends rows in chunks. The receipt commits to the root over the chunks. The answer
 has the data that opens the commitment.

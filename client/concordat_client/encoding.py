@@ -1,7 +1,7 @@
 """Decoders of MessagePack and JSON that accept each value in one spelling only.
 
 A *form* checks type and limits of a decoded value, and returns the value that the program uses. It
-raises ProofRefused. Forms are combined like the tables of docs/FIELDS.md:
+raises ProofRefused. Forms are combined like the tables of docs/reference/format-fields.md:
 
     pair = fields(count=natural, hashes=many(HASH, most=63))
     unpack(data, pair)  ->  {"count": 5, "hashes": [b"…", b"…"]}

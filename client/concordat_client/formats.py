@@ -1,4 +1,4 @@
-"""The formats of docs/FIELDS.md that proofs are made of, with the names and order of its tables."""
+"""The formats used in proofs, with the field names and order of format-fields.md."""
 
 from typing import Any
 

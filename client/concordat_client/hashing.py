@@ -1,7 +1,7 @@
 """Merkle trees, lists and signatures: every hash and signature check of this package.
 
-Sources: RFC 9162 for Merkle trees, RFC 8032 for signatures, docs/FORMATS.md parts 1, 5 and 7 for
-the rest.
+Sources: RFC 9162 for Merkle trees, RFC 8032 for signatures, docs/reference/formats.md parts 1, 5
+and 7 for the rest.
 """
 
 from collections.abc import Sequence

@@ -1,4 +1,4 @@
-"""Typed answers of a node, with the fields of docs/HTTP.md. A newer node may send more."""
+"""Typed answers of a node, with the fields of http-api.md. A newer node may send more."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -121,7 +121,7 @@ class GrantPart(TypedDict, total=False):
 
 
 class GrantRequest(TypedDict, total=False):
-    """A grant to request. docs/HTTP.md says which members may be left out."""
+    """A grant to request. docs/reference/http-api.md says which members may be left out."""
 
     provider: str
     dataset: str

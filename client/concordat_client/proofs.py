@@ -5,8 +5,8 @@
     3  each state value leads to the state root in the block's header
     4  a list that the proof calls complete rebuilds the list's head
 
-The formats and rules are those of docs/FORMATS.md, part 15. This package shares no code with the
-node and the auditor, so that each of the two can find a fault in the other.
+The formats and rules are those of docs/reference/formats.md, part 15. This package shares no code
+with the node and the auditor, so that each of the two can find a fault in the other.
 """
 
 from collections.abc import Callable, Sequence
@@ -204,7 +204,7 @@ def _absence(block: _Block, statement: Any) -> Any:
 
 
 def _obstacle(grant: Any, time_ms: int) -> str | None:
-    """Return why a grant itself allows no exchange, as a code of docs/ERRORS.md, or None."""
+    """Return why a grant itself allows no exchange, as a code of errors.md, or None."""
     request, status, emergency = grant["request"], grant["status"], grant["emergency"]
     if status != "approved":
         return "grant-not-active" if status in ("requested", "refused") else f"grant-{status}"

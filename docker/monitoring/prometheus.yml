@@ -1,4 +1,4 @@
-# How Prometheus reads a department's nodes. docs/OPERATIONS.md says how to make the token.
+# How Prometheus reads a department's nodes. docs/guides/operating-a-node.md says how to make the token.
 rule_files:
   - alerts.yml
 

@@ -16,7 +16,7 @@ Schema = dict[str, Any]
 
 PROBLEM: Schema = {
     "type": "object",
-    "description": "The cause of an error and its remedy (RFC 9457). See docs/ERRORS.md.",
+    "description": "The cause of an error and its remedy (RFC 9457). See docs/reference/errors.md.",
     "required": ["type", "title", "status", "detail", "remedy"],
     "properties": {
         "type": {"type": "string"},
@@ -32,7 +32,7 @@ VALUE: Schema = {"type": ["string", "integer", "boolean"]}
 
 QUERY: Schema = {
     "type": "object",
-    "description": "Which rows: those that fit each condition, or `all`. docs/HTTP.md explains it.",
+    "description": "Which rows: those that fit each condition, or `all`. http-api.md explains it.",
     "additionalProperties": False,
     "properties": {
         "where": {

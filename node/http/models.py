@@ -237,8 +237,8 @@ class NewDeferral(Model):
 
 class ExchangeWanted(Model):
     """A request for data under a grant. grant_id: the id or its unambiguous beginning. fields: null
-    for all granted ones. query: see docs/HTTP.md. actor: pseudonym of the official or service that
-    acts, null for the app itself."""
+    for all granted ones. query: see docs/reference/http-api.md. actor: pseudonym of the official or
+    service that acts, null for the app itself."""
 
     grant_id: ShortId
     purpose: TermName
@@ -412,7 +412,7 @@ class ExchangeResult(BaseModel):
 
 
 class ExchangeFailure(BaseModel):
-    """The reason why no data came. code: see docs/ERRORS.md."""
+    """The reason why no data came. code: see docs/reference/errors.md."""
 
     code: str
     detail: str

@@ -252,6 +252,6 @@ def why_missing(error: Exception) -> Missing:
         Text("the connection ended at once") if ended else str(error),
         Text(
             "If this node still has to be admitted, that comes first. If not, see `peer problem` "
-            "in the logs of both nodes, and docs/ERRORS.md under Peers."
+            "in the logs of both nodes, and docs/reference/errors.md under Peers."
         ),
     )

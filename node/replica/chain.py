@@ -817,7 +817,7 @@ class LedgerClock:
     """This node's clock, but never before the newest block: the earliest time of the next block.
 
     It dates records and judges grants. If clocks that were ahead are set right, the ledger's time
-    stands still until they have caught up with it (docs/adr/0017).
+    stands still until they have caught up with it (docs/internals/decisions/0017).
     """
 
     def __init__(self, clock: Clock, chain: Chain) -> None:

@@ -30,7 +30,7 @@ FUTURE_MS_MAX = 2_000
 COMMITTED_FUTURE_MS_MAX = 2 * 24 * 3_600_000
 """Limit by which the time of an entry that its leader calls committed may be ahead, likewise.
 
-Beyond it, only a certificate counts, because the leader may lie (docs/adr/0017).
+Beyond it, only a certificate counts, because the leader may lie (docs/internals/decisions/0017).
 """
 
 PAST_MS_MAX = 4_000
@@ -250,10 +250,11 @@ class NodeProposals:
 #
 # Voters elect nobody whose clock is ahead of theirs. They elect a candidate whose clock is behind
 # only if there is no other. So a leader's clock is right by a majority when its term begins. If it
-# leaps later, the leader steps down before it proposes with it (docs/adr/0008). If it leapt ahead,
-# all others would refuse its entry until time has caught up with it. A node that holds such an
-# entry can neither be outvoted by fewer than a majority nor drop it. If it leapt back, the ledger's
-# time would stand still, and records with the right time would be from the future.
+# leaps later, the leader steps down before it proposes with it (docs/internals/decisions/0008). If
+# it leapt ahead, all others would refuse its entry until time has caught up with it. A node that
+# holds such an entry can neither be outvoted by fewer than a majority nor drop it. If it leapt
+# back, the ledger's time would stand still, and records with the right time would be from the
+# future.
 
 RECENT_BLOCKS = 1_000
 """Limit of blocks by which a checkpoint may be behind the tip to show that its node keeps up."""

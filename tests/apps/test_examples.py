@@ -1,4 +1,4 @@
-"""The examples of docs/APPS.md do what they say, and give the same answers under one receipt."""
+"""The examples in building-an-application.md work and return the same data under one receipt."""
 
 import json
 import os
@@ -50,7 +50,7 @@ def test_the_app_in_python_decides(node: Developing, project: Path) -> None:
 
 
 def test_the_lines_for_python_in_the_guide_work(node: Developing, project: Path) -> None:
-    guide = (project / "docs" / "APPS.md").read_text(encoding="utf-8")
+    guide = (project / "docs/guides/building-an-application.md").read_text(encoding="utf-8")
     token = re.search(r"TOKEN=(\S+)", guide)
     assert token
     as_app = replace(node, token=token[1])
@@ -60,7 +60,11 @@ def test_the_lines_for_python_in_the_guide_work(node: Developing, project: Path)
 
 def lines_of(project: Path, heading: str, node: Developing) -> str:
     """The first indented lines of the guide below this text, for the node of these tests."""
-    guide = (project / "docs" / "APPS.md").read_text(encoding="utf-8").partition(heading)[2]
+    guide = (
+        (project / "docs/guides/building-an-application.md")
+        .read_text(encoding="utf-8")
+        .partition(heading)[2]
+    )
     found = re.search(r"(?:^    .*\n|^\n(?=    ))+", guide, re.MULTILINE)
     assert found, heading
     port = int(node.url.rpartition(":")[2])

@@ -2,7 +2,8 @@
 
 Each attack is a function that does it to a copy of a certified ledger and returns everything that
 an auditor sees of it: codes of findings and refusals, gaps, names. They stand in `operators`,
-`departments`, `powers` and `outsiders`, by who does them. `make docs` writes docs/ATTACKS.md.
+`departments`, `powers` and `outsiders`, by who does them. `make docs` writes
+docs/internals/attacks.md.
 """
 
 from attacks import departments, operators, outsiders, powers

@@ -12,7 +12,7 @@ from node.replica.settings import ReplicaSettings
 
 RECORD_HASHES = 10
 """SHA-256 hashes at each node for a record: its id, its leaf, a node of the ledger's tree, and some
-seven of the state's tree (docs/PERFORMANCE.md, "Verifying a ledger").
+seven of the state's tree (docs/internals/performance.md, "Verifying a ledger").
 """
 
 RECEIPT_HASHES = 4

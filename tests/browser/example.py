@@ -241,7 +241,7 @@ PLACES = (
     Place("verify", "/verify", ""),
     Place("sign-in", "/console", ""),
 )
-"""Each page as people meet it most. `docs/pictures` has a picture of each."""
+"""Each page as people meet it most. `docs/images` has a picture of each."""
 
 STATES = (
     Place("request in force", "/console/requests/{stands}"),

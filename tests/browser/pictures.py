@@ -1,4 +1,4 @@
-"""Pictures of the pages, from a city that runs: `make pictures` writes those in `docs/pictures`.
+"""Pictures of the pages, from a city that runs: `make pictures` writes those in `docs/images`.
 
 python -m browser.pictures FOLDER      each page in each state, on each screen, to look at
 """
@@ -25,7 +25,7 @@ from browser.palette import with_palette
 if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
-PICTURES = Path(__file__).resolve().parents[2] / "docs" / "pictures"
+PICTURES = Path(__file__).resolve().parents[2] / "docs" / "images"
 
 
 def take(city: LivingCity, place: Place, folder: Path, part: str = "") -> None:

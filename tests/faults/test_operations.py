@@ -1,4 +1,4 @@
-"""docs/OPERATIONS.md as an administrator follows it, on empty machines that systemd boots.
+"""operating-a-node.md as an administrator follows it, on empty machines that systemd boots.
 
 Housing and tourism install the Debian package, health the project's folder. Every command is taken
 from the page and run as it is written there.
@@ -92,7 +92,7 @@ def install_folder(machine: Machine) -> None:
 
 
 def found(*machines: Machine) -> dict[str, str]:
-    """Found a consortium as the README says. Returns the recovery keys."""
+    """Found a consortium as founding-a-consortium.md describes. Returns the recovery keys."""
     first, papers = machines[0], {}
     for each in machines:
         said = each.run(

@@ -1,9 +1,9 @@
 """A static export read and verified by other means: this checker shares no line with the product.
 
 It knows C2SP tlog-tiles, tlog-checkpoint, signed-note and tlog-cosignature, RFC 6962, and of
-Concordat only docs/FORMATS.md; it uses hashlib, json, base64, `msgpack` and `cryptography`. It
-rebuilds the tree from the leaves and compares every tile, checks links, sizes, roots and every
-author's signature, and counts the voters that signed the checkpoint.
+Concordat only docs/reference/formats.md; it uses hashlib, json, base64, `msgpack` and
+`cryptography`. It rebuilds the tree from the leaves and compares every tile, checks links, sizes,
+roots and every author's signature, and counts the voters that signed the checkpoint.
 """
 
 import base64

@@ -1,7 +1,7 @@
 """A proof file judged by other means: the checker here shares no line with the product.
 
-It knows the genesis file and the proof file only as docs/FORMATS.md describes them, and uses
-hashlib, json, base64, `msgpack` and `cryptography`. The fixture alone runs the product.
+It knows the genesis file and the proof file only as docs/reference/formats.md describes them, and
+uses hashlib, json, base64, `msgpack` and `cryptography`. The fixture alone runs the product.
 """
 
 import base64

@@ -1,7 +1,7 @@
 """Uses in an index, and the accusation that one is missing, judged by other means.
 
-The checker knows docs/FORMATS.md alone, and uses hashlib, json and `msgpack`. The tests alone run
-the product. `test_record_proof.py` judges certificates and places in the ledger.
+The checker knows docs/reference/formats.md alone, and uses hashlib, json and `msgpack`. The tests
+alone run the product. `test_record_proof.py` judges certificates and places in the ledger.
 """
 
 import base64

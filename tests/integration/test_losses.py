@@ -1,4 +1,4 @@
-"""The table of losses in docs/OPERATIONS.md: each row is a test that runs the row's commands.
+"""The table of losses in operating-a-node.md: each row is a test that runs the row's commands.
 
 With `-rP` each test prints how long that takes, from the first command until the node writes again.
 """

@@ -148,8 +148,8 @@ def run_with_a_hostile_member(tape: Tape, *, steps: int, temper: str = "") -> Re
 
     A member without a vote attacks to the end, and every rule for honest clusters must hold. A
     voter may become leader, and then claim that uncommitted entries are committed
-    (`docs/THREAT_MODEL.md`). Otherwise the others go on as soon as it is cut off. With an even
-    number of voters, there is never a second certificate for a height.
+    (`docs/internals/threat-model.md`). Otherwise the others go on as soon as it is cut off. With an
+    even number of voters, there is never a second certificate for a height.
     """
     votes = bool(tape.below(2))
     options = Options.drawn_for_a_hostile_member(tape, votes=votes, temper=temper)
@@ -366,7 +366,7 @@ def make_well(world: World, nodes: list[bytes]) -> None:
 
     If a majority's clocks have jumped ahead, the time that they accepted is the right time from
     then on. Clients here do not date their records by the ledger, and an entry on one node alone
-    would wait until that time comes (docs/adr/0017).
+    would wait until that time comes (docs/internals/decisions/0017).
     """
     ahead_ms = max(0, newest_time_ms(world) - CLOCK_MS - world.now_ms)
     for node in nodes:

@@ -3,7 +3,7 @@
 A patch names a function of the product, a text in its source and the replacement. It changes only
 the running interpreter, and is undone afterwards. It also switches off assertions next to the
 broken line, so that an invariant of the whole cluster has to catch the bug. Each bug names its
-pitfall in docs/PITFALLS.md.
+pitfall in docs/internals/pitfalls.md.
 """
 
 from collections.abc import Iterator

@@ -24,7 +24,7 @@ class Patch:
 
 @dataclass(frozen=True, slots=True)
 class Bug:
-    """A seeded bug. pitfall: its number in docs/PITFALLS.md, or a word if it has none there.
+    """A seeded bug. pitfall: its number in pitfalls.md, or a word if it has none there.
 
     mode: the kind of run that catches it (`sim.modes`). temper: the temper of seeds that meet it
     most (`sim.options`), or "" for any. situation: the script that runs instead of ordinary seeds

@@ -358,7 +358,7 @@ def test_a12_a_false_committed_is_never_rolled_back_and_stops_nobody_for_ever() 
     assert node.raft.term == 3
 
 
-# A false vote: no signature proves it (THREAT_MODEL.md, "A ledger that stops").
+# A false vote: no signature proves it (threat-model.md, "A ledger that stops").
 
 
 class FalseVote(Cluster):

@@ -18,7 +18,7 @@ ROUTES = [
     for verb in verbs
     if path.startswith("/v1/")
 ]
-PAGE = Path(__file__).resolve().parents[4] / "docs/HTTP.md"
+PAGE = Path(__file__).resolve().parents[4] / "docs/reference/http-api.md"
 
 
 async def routes(scope: Scope, receive: Receive, send: Send) -> None:

@@ -1,0 +1,59 @@
+site_name: Concordat
+site_description: Data sharing between departments, with a verifiable record of every exchange.
+use_directory_urls: false # the site also works when opened from disk
+
+theme:
+  name: material
+  font: false # load nothing from third parties
+  features: [content.code.copy, navigation.footer, navigation.sections]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+
+hooks: [docs/generate/mkdocs_hooks.py]
+exclude_docs: /generate/
+not_in_nav: /internals/decisions/0*.md
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - tables
+  - toc:
+      permalink: true
+      # The same anchors as on GitHub
+      slugify: !!python/object/apply:pymdownx.slugs.slugify { kwds: { case: lower } }
+
+nav:
+  - Home: index.md
+  - Guides:
+      - The example city: guides/example-city.md
+      - Building an application: guides/building-an-application.md
+      - Using the console: guides/console.md
+      - Founding a consortium: guides/founding-a-consortium.md
+      - Operating a node: guides/operating-a-node.md
+      - Running behind a reverse proxy: guides/reverse-proxy.md
+      - Governance: guides/governance.md
+  - Reference:
+      - Command line: reference/cli.md
+      - HTTP API: reference/http-api.md
+      - Python client: reference/python-client.md
+      - Settings: reference/settings.md
+      - Errors: reference/errors.md
+      - Formats: reference/formats.md
+      - Format fields: reference/format-fields.md
+  - Internals:
+      - Architecture: internals/architecture.md
+      - Threat model: internals/threat-model.md
+      - Attacks: internals/attacks.md
+      - Pitfalls: internals/pitfalls.md
+      - Performance: internals/performance.md
+      - Testing: internals/testing.md
+      - Decision records: internals/decisions/README.md
