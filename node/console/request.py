@@ -34,7 +34,7 @@ from node.console.narrowing import NAMES, amounts, part_typed
 from node.console.visit import Shown, Visit, WebPage, check_texts, end_typed, faulty
 from node.console.words import N_, Words
 from node.exchange.approvals import ACTOR as POLICY_ENGINE
-from node.exchange.items import ACTOR as GATEWAY
+from node.exchange.batcher import ACTOR as GATEWAY
 from node.http.access import whole_id
 from node.http.grants import approve_grant
 from node.http.problems import Problem

@@ -30,7 +30,7 @@ from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.types import Hash, Identifier, Natural, NodeId
 from node.errors import Unavailable
-from node.exchange.items import DISK_UNAVAILABLE
+from node.exchange.batcher import DISK_UNAVAILABLE
 from node.exchange.showing import Showing
 from node.exchange.signing_in import Looks, SignedIn, SignInRefused, signed_in
 from node.exchange.vault import Vault

@@ -37,15 +37,8 @@ from ledger.errors import Malformed
 from ledger.statements import exchange_request_statement
 from ledger.tree import root_of
 from node.errors import Unavailable
-from node.exchange.items import (
-    DISK_UNAVAILABLE,
-    Batcher,
-    Lines,
-    Outcome,
-    certified_place,
-    items_at,
-    record_of,
-)
+from node.exchange.batcher import DISK_UNAVAILABLE, Batcher, Outcome
+from node.exchange.items import Lines, certified_place, items_at, record_of
 from node.exchange.preparing import query_of
 from node.exchange.spool import (
     ANSWER,

@@ -54,7 +54,7 @@ from ledger.errors import LedgerError, Malformed
 from ledger.store_keys import Get, find_header, read_leaf
 from ledger.types import HASH_BYTES
 from node.errors import Unavailable
-from node.exchange.items import TIMEOUT_S
+from node.exchange.batcher import TIMEOUT_S
 from node.exchange.vault import Provided, Vault
 from node.peers.rpc import OneQuestion, Part, PeerUnavailable, RpcError, method_at, whole
 from node.replica import ports

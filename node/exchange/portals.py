@@ -19,7 +19,7 @@ from contracts.state import View, dataset_key, held_list
 from contracts.vocabularies import ACCESS
 from ledger.codec import Format, encode
 from ledger.store_keys import LIST_ITEM, place_of, state_key
-from node.exchange.items import TIMEOUT_S
+from node.exchange.batcher import TIMEOUT_S
 from node.exchange.showing import DESCRIPTION
 from node.replica import ports
 from node.shell.identity import Author, Draft

@@ -1,4 +1,4 @@
-"""The provider's work before the receipt: reserve amounts, read the granted data, spool its chunks.
+"""The provider's work before the receipt: read the granted data, spool its chunks.
 
 Rows go one by one from the source into chunks of the spool, so neither the source's answer nor the
 content is ever held whole. An exchange that ends without data follows one rule:
@@ -17,12 +17,9 @@ import contextlib
 import secrets
 import threading
 import time
-from collections import OrderedDict, deque
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
 
 import structlog
 
@@ -43,15 +40,15 @@ from contracts.exchanges import (
     request_commitment,
     subjects_root,
 )
-from contracts.grants import Grant, exhausted
+from contracts.grants import Grant
 from contracts.limits import SMALLEST, Counts, stepped, stepped_bytes
 from contracts.refusals import Refusal
-from ledger.bounded import Shares
 from ledger.tree import root_of
 from node.errors import Unavailable
-from node.exchange.items import DISK_UNAVAILABLE, Right
+from node.exchange.batcher import DISK_UNAVAILABLE, ReceiptTerms
 from node.exchange.showing import Showing
 from node.exchange.signing_in import SignInRefused
+from node.exchange.source_pool import SourcePool
 from node.exchange.sources.port import (
     RowLimits,
     Source,
@@ -82,215 +79,8 @@ from node.exchange.vault import (
 from node.peers.rpc import RpcError
 from node.shell.runtime import Node
 
-# The amounts that exchanges under way will count against the limits of their grants.
-#
-# The ledger counts an exchange with its receipt, after the source was read. Without reservations, a
-# burst of requests would pass a limit that allows one of them, and the refusals of their receipts
-# would tell something about the data. So each exchange reserves the smallest amount before its
-# source is read. A refusal that the data causes has room for a receipt of that amount.
-#
-# Another node of the same department has its own reservations. The contract decides between them.
-
-
-@dataclass(slots=True)
-class _Account:
-    """total: the total of the grant once each exchange under way is on the ledger."""
-
-    total: Counts
-    under_way: int = 0
-
-
-class Reserved:
-    """The reservations of one node. Holds a grant only while it has exchanges under way."""
-
-    def __init__(self) -> None:
-        self._accounts: dict[bytes, _Account] = {}
-
-    def begin(self, known: Grant, *, time_ms: int) -> Refusal | None:
-        """Reserve the smallest amount for a new exchange. Returns the refusal if there is no room.
-
-        known: the grant in the newest state that this node has executed.
-        """
-        refusal = self._take(known, SMALLEST, Counts(), time_ms)
-        if refusal is None:
-            self._accounts[known.grant_id].under_way += 1
-        return refusal
-
-    def enlarge(self, known: Grant, more: Counts, *, time_ms: int) -> Refusal | None:
-        """Reserve `more` in place of the smallest amount.
-
-        Returns the refusal if there is no room. The smallest amount then stays reserved.
-        """
-        return self._take(known, more, SMALLEST, time_ms)
-
-    def reduce(self, grant_id: bytes, before: Counts) -> None:
-        """Keep only the smallest amount of what an exchange reserved before."""
-        account = self._accounts[grant_id]
-        account.total = account.total.minus(before).plus(SMALLEST)
-
-    def end(self, grant_id: bytes, unused: Counts) -> None:
-        """End an exchange. unused: the reserved amounts that no receipt on the ledger counts."""
-        account = self._accounts[grant_id]
-        account.total = account.total.minus(unused)
-        account.under_way -= 1
-        if not account.under_way:
-            del self._accounts[grant_id]
-
-    def _take(self, known: Grant, more: Counts, before: Counts, time_ms: int) -> Refusal | None:
-        account = self._accounts.get(known.grant_id) or _Account(known.total)
-        others = account.total.minus(before)
-        refusal = exhausted(known, others.minus(known.total).plus(more), time_ms=time_ms)
-        if refusal is None:
-            account.total = others.plus(more)
-            self._accounts[known.grant_id] = account
-        return refusal
-
-
-# Threads that read sources: one while it keeps up, more while reads wait.
-#
-# A read from a local table is short, and most of it needs the interpreter. Several threads would
-# only hinder each other and the event loop: with one, a thousand exchanges took 0.75 s of processor
-# time instead of 0.92 s. A slow source delays the reads behind it for at most twice LATE_S, because
-# another thread joins then. These threads only read, so sources never delay the node's own writes.
-#
-# A consumer holds at most half of the threads, and so does a source. So a source that hangs leaves
-# threads for other consumers of other sources. Consumers of one source take turns, so none waits
-# for all slow queries of another. Short queries have threads of their own, so that a person does
-# not wait for an app's long lists.
-
-THREADS_MAX = 8
-"""Limit of the threads of one `Readers`. The exchanges in flight limit the waiting reads."""
-
 SHORT_MAX = 16
 """Limit of the people whom a short query names. A thousand take a thread for seconds."""
-
-LATE_S = 0.005
-"""A read that waits longer for the threads at work makes another one join them."""
-
-Read = TypeVar("Read")
-
-
-class _Read(NamedTuple):
-    """A queued read. until_s: its deadline by the loop's clock."""
-
-    work: Callable[[], Any]
-    done: asyncio.Future[Any]
-    asked_s: float
-    until_s: float
-
-
-class _Line(NamedTuple):
-    """The reads of one source for one consumer, which begin in order."""
-
-    consumer: str
-    source: str
-
-
-class Readers:
-    """The threads that read sources. Lines of reads take turns.
-
-    Invariants: while a read waits, a thread is at work or `_look` is due. `_waiting` has the lines
-    in which reads wait, the next one first. `_consumers` and `_sources` count the threads of each.
-    `_lock` guards all of them.
-    """
-
-    def __init__(self) -> None:
-        self._executor = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="source")
-        self._lock = threading.Lock()
-        self._waiting: OrderedDict[_Line, deque[_Read]] = OrderedDict()
-        self._consumers: Shares[str] = Shares(THREADS_MAX)
-        self._sources: Shares[str] = Shares(THREADS_MAX)
-        self._threads = 0
-        self._looking = False
-
-    def read(
-        self, work: Callable[[], Read], *, consumer: str, source: str, timeout_s: float
-    ) -> asyncio.Future[Read]:
-        """Run `work` in a thread, even if the caller stops waiting. Returns its result.
-
-        consumer: the one that asks. source: name of the dataset that `work` reads. Raises
-        TimeoutError if `work` did not begin within `timeout_s`.
-        """
-        loop = asyncio.get_running_loop()
-        done: asyncio.Future[Read] = loop.create_future()
-        now_s = loop.time()
-        with self._lock:
-            waiting = self._waiting.setdefault(_Line(consumer, source), deque())
-            waiting.append(_Read(work, done, now_s, now_s + timeout_s))
-        if not self._threads:
-            self._join(loop)
-        if not self._looking:
-            self._looking = True
-            loop.call_later(LATE_S, self._look, loop)
-        return done
-
-    def _look(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Add a thread if those at work do not keep up."""
-        with self._lock:
-            if not self._waiting:
-                self._looking = False
-                return
-            asked = [
-                reads[0].asked_s for line, reads in self._waiting.items() if self._has_room(line)
-            ]
-        if asked and self._threads < THREADS_MAX and loop.time() - min(asked) >= LATE_S:
-            self._join(loop)
-        loop.call_later(LATE_S, self._look, loop)
-
-    def _join(self, loop: asyncio.AbstractEventLoop) -> None:
-        self._threads += 1
-        self._executor.submit(self._work, loop)
-
-    def _left(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Note that a thread has ended. Start another if a read arrived meanwhile."""
-        self._threads -= 1
-        if self._waiting and not self._threads:
-            self._join(loop)
-
-    def _has_room(self, line: _Line) -> bool:
-        return self._consumers.has_room(line.consumer) and self._sources.has_room(line.source)
-
-    def _next(self) -> tuple[_Line, _Read] | None:
-        """Return the next read of the next line that may have another thread."""
-        with self._lock:
-            for line, reads in self._waiting.items():
-                if self._has_room(line):
-                    self._consumers.take(line.consumer)
-                    self._sources.take(line.source)
-                    read = reads.popleft()
-                    if reads:
-                        self._waiting.move_to_end(line)
-                    else:
-                        del self._waiting[line]
-                    return line, read
-        return None
-
-    def _work(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Read until no read waits. Runs in a thread."""
-        with contextlib.suppress(RuntimeError):  # the loop has ended, and so has the node
-            while (found := self._next()) is not None:
-                line, read = found
-                try:
-                    if loop.time() > read.until_s:
-                        raise TimeoutError
-                    settle = partial(_settle, read.done, read.work(), None)
-                except Exception as error:  # noqa: BLE001 - the caller raises it
-                    settle = partial(_settle, read.done, None, error)
-                with self._lock:
-                    self._consumers.give_back(line.consumer)
-                    self._sources.give_back(line.source)
-                loop.call_soon_threadsafe(settle)
-            loop.call_soon_threadsafe(self._left, loop)
-
-
-def _settle(done: asyncio.Future[Any], result: object, error: Exception | None) -> None:
-    if done.cancelled():
-        return
-    if error is None:
-        done.set_result(result)
-    else:
-        done.set_exception(error)
-
 
 NO_SUBJECTS = bytes(32)
 
@@ -328,7 +118,7 @@ class Prepared:
 
     asked: ExchangeRequest
     known: Grant
-    right: Right
+    right: ReceiptTerms
     result: Result
     blinding: bytes
     receipt: Receipt
@@ -425,7 +215,7 @@ class Preparer:
         self._vault = vault
         self._spool = spool
         self._limits = node.config.limits
-        self._short, self._long = Readers(), Readers()
+        self._short, self._long = SourcePool(), SourcePool()
         self._silent: set[str] = set()  # datasets whose latest read failed or took too long
 
     async def prepare(self, asked: ExchangeRequest, known: Grant) -> Prepared:
@@ -501,6 +291,16 @@ class Preparer:
         prepared = self._prepared(asked, known, result, SMALLEST, subjects)
         prepared.denied = denied
         return prepared
+
+    def replace_with_refusal(self, prepared: Prepared, refusal: Refusal) -> Prepared:
+        """Discard a response that exceeds its grant's limits, and prepare a refusal that counts.
+
+        Raises:
+            RpcError: The spool is full or its disk is unavailable.
+        """
+        prepared.result.discard()
+        denied = Denied(refusal.code, refusal.detail)
+        return self.refused(prepared.asked, prepared.known, denied, prepared.subjects)
 
     def _reading(self, asked: ExchangeRequest, known: Grant, offered: Dataset) -> _Reading:
         """Choose the granted columns of the department's source, and the subject's column."""
@@ -648,7 +448,7 @@ class Preparer:
         if subjects is not None and subjects.named:
             proofs = b"".join([each.proof for each in tagged])
             shown = ShownSubjects(subjects_blinding, proofs)
-        right = Right(*terms, epoch)
+        right = ReceiptTerms(*terms, epoch)
         return Prepared(asked, known, right, result, blinding, receipt, subjects, begun, shown)
 
     def _receipt(

@@ -37,12 +37,12 @@ from ledger.codec import encode
 from node.errors import Unavailable
 from node.exchange.consumer import Attempt, Consumer, ExchangeRefused, Received, Wanted, query_bytes
 from node.exchange.items import is_void
-from node.exchange.vault import JointWriter
 from node.replica.errors import StoreCorrupt
 from node.shell.identity import Identity
 from node.shell.runtime import Node
 from node.shell.store.leveldb import SideStore
 from node.shell.watching import Alarms
+from node.storage.group_commit import GroupCommitWriter
 
 log = structlog.get_logger("concordat.exchange")
 
@@ -98,7 +98,7 @@ class Retained:
         self._identity = identity
         self._cipher = ChaCha20Poly1305(identity.derive("retained"))
         self._store = _opened(path, alarms)
-        self._writer = JointWriter(self._store.write)
+        self._writer = GroupCommitWriter(self._store.write)
         self._shares: Kept[bytes, str] = Kept(count_max=RETAINED_MAX, size_max=RETAINED_BYTES_MAX)
         self._chunks: dict[bytes, int] = {}
         self._timers: dict[bytes, asyncio.TimerHandle] = {}

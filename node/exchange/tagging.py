@@ -27,7 +27,7 @@ from ledger.errors import Malformed
 from ledger.types import Hash, PublicKey
 from ledger.vrf import PROOF_BYTES, VrfKey
 from node.errors import Unavailable
-from node.exchange.items import ACTOR, DISK_UNAVAILABLE, TIMEOUT_S
+from node.exchange.batcher import ACTOR, DISK_UNAVAILABLE, TIMEOUT_S
 from node.exchange.vault import TagKey, Vault
 from node.peers.rpc import Part, PeerUnavailable, RpcError, first_chunk, method_at
 from node.replica import ports

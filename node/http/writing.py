@@ -284,7 +284,7 @@ async def stopping(service: Service, grant_id: bytes, record: Record) -> AsyncIt
     outcome is not known in time, the node goes on submitting the record, also after a restart. The
     stop stays until the ledger has the record or refuses it.
     """
-    service.provider.endings.begin(grant_id)
+    service.provider.revocations.pending.begin(grant_id)
     known_outcome = False
     try:
         yield
@@ -294,10 +294,10 @@ async def stopping(service: Service, grant_id: bytes, record: Record) -> AsyncIt
         raise
     finally:
         if known_outcome:
-            service.provider.endings.end(grant_id)
+            service.provider.revocations.pending.end(grant_id)
         else:
             with suppress(Unavailable):  # the node's alarm names the disk
-                await service.provider.end_later(grant_id, record)
+                await service.provider.revocations.resubmit(grant_id, record)
 
 
 def ended_by(kind: str, body: Format) -> bytes | None:

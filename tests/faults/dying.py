@@ -10,7 +10,7 @@ import os
 import runpy
 import signal
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from node.exchange.consumer import Consumer
@@ -25,19 +25,17 @@ def die(*_given: Any, **_named: Any) -> Any:
 
 
 def _chunk() -> None:
-    honest = Provider._leaving
+    honest = Provider._pass_gate
     left = 0
 
-    def leaving(
-        self: Provider, opened: Any, number: int, *before: bytes
-    ) -> Callable[[], Sequence[bytes]]:
+    def pass_gate(self: Provider, exchange: Any, number: int, *prefix: bytes) -> Sequence[bytes]:
         nonlocal left
         left += 1
         if left > CHUNKS:
             die()
-        return honest(self, opened, number, *before)
+        return honest(self, exchange, number, *prefix)
 
-    Provider._leaving = leaving  # type: ignore[method-assign]
+    Provider._pass_gate = pass_gate  # type: ignore[method-assign]
 
 
 def _acknowledge() -> None:

@@ -90,7 +90,7 @@ def test_a_tiny_answer_about_many_people_takes_the_room_of_their_proofs(tmp_path
             assert received.answer().rows == ()
         small = await once(pair, "another key")
         await acknowledged(pair, 2)
-        kept = pair.provider.provider._repeatable
+        kept = pair.provider.provider._table.repeatable
         assert received.exchange_id not in kept and small in kept
 
     run(tmp_path, scene, prepare=with_little_room)
@@ -100,8 +100,8 @@ def test_a_retry_under_a_receipt_that_was_voided_is_a_new_exchange(tmp_path: Pat
     async def scene(pair: Pair) -> None:
         with closing(await ask(pair)) as first:
             void = Void(first.exchange_id, first.receipt_record, 0, "provider-restarted")
-        pair.provider.provider._repeatable.clear()
-        await pair.provider.provider._record_void(pair.grant_id, void)
+        pair.provider.provider._table.repeatable.clear()
+        await pair.provider.provider._voids._submit(pair.grant_id, void)
         await pair.consumer.node.read_barrier(timeout_s=10)
         assert await once(pair) != first.exchange_id
 
@@ -197,8 +197,10 @@ def test_an_answer_lost_between_the_nodes_is_sent_again_after_its_window(
             await ask(pair, timeout_s=0.5)
         assert cut
         monkeypatch.setattr(rpc.RpcServer, "_send_part", honest)
-        [opened] = pair.provider.provider._exchanges.values()
-        assert pair.provider.provider._left_s(opened.release) < 0, "the first window is over"
+        [opened] = pair.provider.provider._table._exchanges.values()
+        assert pair.provider.provider._clock.remaining_s(opened.gate) < 0, (
+            "the first window is over"
+        )
         await reopened(pair)
         assert await once(pair) == opened.prepared.asked.exchange_id
         await acknowledged(pair, 1)

@@ -34,8 +34,8 @@ from ledger.statements import exchange_request_statement
 from ledger.types import LeafIndex
 from node.config import load_config
 from node.errors import Unavailable
+from node.exchange.batcher import ReceiptTerms
 from node.exchange.consumer import ExchangeRefused, Received, Wanted
-from node.exchange.items import Right
 from node.exchange.preparing import NO_SUBJECTS
 from node.exchange.provider import Provider
 from node.exchange.spool import ReleaseHead, Resume
@@ -232,7 +232,7 @@ def test_a_provider_cannot_hand_over_without_a_certified_receipt(
         provider = pair.provider.provider
 
         async def serve(sender: bytes, body: bytes) -> AsyncIterator[bytes]:
-            _, asked = provider._parsed(sender, body)
+            _, asked = provider._authorizer.parse(sender, body)
             known = grant(pair.provider.node.view(), asked.grant_id)
             assert known is not None
             prepared = await provider._preparer.prepare(asked, known)
@@ -256,7 +256,7 @@ def test_nothing_goes_out_after_the_release_window_and_the_receipt_is_void(
 ) -> None:
     async def scene(pair: Pair) -> None:
         times = iter([0.0])
-        monkeypatch.setattr(pair.provider.provider, "_monotonic", lambda: next(times, 11.0))
+        monkeypatch.setattr(pair.provider.provider._clock, "monotonic_s", lambda: next(times, 11.0))
         assert await pair.refused({"id_number": "SYN-0001"}) == "release-window-over"
         void = await pair.until_void()
         assert void.delivered_bytes == 0 and "window" in void.reason
@@ -267,11 +267,11 @@ def test_nothing_goes_out_after_the_release_window_and_the_receipt_is_void(
 def test_a_void_that_the_ledger_cannot_take_yet_comes_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.exchange.provider.RECOVER_PAUSE_S", 0.01)
+    monkeypatch.setattr("node.exchange.voids.RETRY_S", 0.01)
 
     async def scene(pair: Pair) -> None:
         provider = pair.provider.provider
-        add, refused = provider._voids.add, asyncio.get_running_loop().create_future()
+        add, refused = provider._voids._batcher.add, asyncio.get_running_loop().create_future()
 
         def refusing_once(grant_id: bytes, data: bytes) -> Any:
             if refused.done():
@@ -279,9 +279,9 @@ def test_a_void_that_the_ledger_cannot_take_yet_comes_later(
             refused.set_result(Rejected("not-yet-valid", "the clock leapt"))
             return refused
 
-        monkeypatch.setattr(provider._voids, "add", refusing_once)
+        monkeypatch.setattr(provider._voids._batcher, "add", refusing_once)
         times = iter([0.0])
-        monkeypatch.setattr(provider, "_monotonic", lambda: next(times, 11.0))
+        monkeypatch.setattr(provider._clock, "monotonic_s", lambda: next(times, 11.0))
         assert await pair.refused({"id_number": "SYN-0001"}) == "release-window-over"
         await pair.until_void()
         assert refused.done()
@@ -306,13 +306,13 @@ def test_a_receipt_that_is_certified_only_after_a_restart_is_void(tmp_path: Path
             subjects_root=NO_SUBJECTS,
         )
         height = pair.provider.node.events.height
-        provider._unfinished = {receipt.exchange_id: Unfinished(pair.grant_id, height)}
+        provider._voids._unfinished = {receipt.exchange_id: Unfinished(pair.grant_id, height)}
         provider.recover()
         await asyncio.sleep(0)
         key = await provider.tag_keys.of(known)
         terms = (known.version, known.request.purpose, known.request.legal_basis)
-        right = Right(*terms, subjects_epoch=key.epoch)
-        await provider._receipts.add(
+        right = ReceiptTerms(*terms, subjects_epoch=key.epoch)
+        await provider._certifier._batcher.add(
             pair.grant_id, encode(receipt), rows=1, size_bytes=1, right=right
         )
         void = await pair.until_void()
@@ -325,17 +325,17 @@ def test_a_receipt_that_is_certified_only_after_a_restart_is_void(tmp_path: Path
 def test_a_suspension_whose_record_expires_stops_exchanges_until_the_ledger_has_another(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.exchange.provider.RECOVER_PAUSE_S", 0.01)
+    monkeypatch.setattr("node.exchange.revocations.RETRY_S", 0.01)
 
     async def scene(pair: Pair) -> None:
         service, grant_id = pair.provider, pair.grant_id
-        endings = service.provider.endings
+        endings = service.provider.revocations.pending
 
         body = GrantDecision(grant_id, "a question")
         record = service.author.build(Draft("grant.suspend", body, "a person"))
         async with stopping(service, grant_id, record):
-            assert endings.under_way(grant_id)
-        assert not endings.under_way(grant_id)
+            assert endings.is_pending(grant_id)
+        assert not endings.is_pending(grant_id)
         header = msgspec.structs.replace(record.header, created_ms=1, valid_until_ms=2)
         unsigned = assemble_record(header, bytes(64), attached=None)
         signature = service.node.identity.sign_record(unsigned.statement())
@@ -344,7 +344,7 @@ def test_a_suspension_whose_record_expires_stops_exchanges_until_the_ledger_has_
                 service, grant_id, assemble_record(header, signature, attached=None)
             ):
                 raise asyncio.CancelledError
-        while endings.under_way(grant_id):
+        while endings.is_pending(grant_id):
             await asyncio.sleep(0)
         known = grant(service.node.view(), grant_id)
         assert known is not None and known.status == "suspended"
@@ -380,9 +380,9 @@ def test_a_restart_during_an_outage_forgets_no_revocation(
             spool=service.provider._preparer._spool,
             indexing=service.indexing,
         )
-        assert again.endings.under_way(grant_id)
+        assert again.revocations.pending.is_pending(grant_id)
         again.recover()
-        while again.endings.under_way(grant_id):
+        while again.revocations.pending.is_pending(grant_id):
             await asyncio.sleep(0)
         known = grant(service.node.view(), grant_id)
         assert known is not None and known.status == "revoked"
@@ -420,7 +420,7 @@ def test_nobody_can_replace_what_opens_an_exchange_by_asking_under_its_id(tmp_pa
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         [receipt] = pair.receipts()
         kept = pair.provider.vault.get(receipt.exchange_id)
-        pair.provider.provider._seen.clear()
+        pair.provider.provider._authorizer._seen.clear()
         assert kept is not None
         request = encode(msgspec.structs.replace(pair.asked(), exchange_id=receipt.exchange_id))
         identity = pair.consumer.node.identity
@@ -451,7 +451,7 @@ def test_an_exchange_goes_on_if_the_line_breaks_while_its_source_is_read(
 
             monkeypatch.setattr(RpcServer, "_begin", beginning)
             asking = asyncio.ensure_future(pair.exchange({"id_number": "SYN-0001"}))
-            while not provider._preparing:
+            while not provider._certifier.preparing:
                 await asyncio.sleep(0)
             line = await network.reach(pair.provider.node.identity.node_id, timeout_s=10)
             line._writer.transport.abort()
@@ -474,7 +474,7 @@ def test_an_exchange_that_is_cancelled_while_its_source_is_read_has_a_receipt_an
             database.execute("BEGIN EXCLUSIVE")  # the read waits
             answer = provider.serve(pair.consumer.node.identity.node_id, consumer._signed(asked))
             asking = asyncio.ensure_future(anext(answer))
-            while not provider._preparing:
+            while not provider._certifier.preparing:
                 await asyncio.sleep(0)
             asking.cancel()
             await asyncio.wait([asking])
@@ -523,7 +523,7 @@ def test_a_consumer_that_gives_up_can_still_open_the_receipt(
             asking = asyncio.ensure_future(
                 pair.exchange(where, timeout_s=10.0 if is_cancelled else 0.5)
             )
-            while not pair.provider.provider._preparing:
+            while not pair.provider.provider._certifier.preparing:
                 await asyncio.sleep(0)
             if is_cancelled:
                 asking.cancel()
@@ -547,7 +547,7 @@ def test_a_provider_that_stops_records_what_it_is_reading_and_begins_nothing(
         with closing(sqlite3.connect(source, isolation_level=None)) as database:
             database.execute("BEGIN EXCLUSIVE")  # the read waits
             asking = asyncio.ensure_future(pair.refused({"id_number": "SYN-0001"}))
-            while not provider._preparing:
+            while not provider._certifier.preparing:
                 await asyncio.sleep(0)
             stopping = asyncio.ensure_future(provider.stop())
             assert await pair.refused({"id_number": "SYN-0002"}) == "out-of-service"
@@ -591,10 +591,10 @@ def test_an_outage_fills_the_consumers_places_and_nothing_else(
         (await pair.exchange({"id_number": "SYN-0001"})).close()
         while provider.in_flight:
             await asyncio.sleep(0)
-        monkeypatch.setattr("node.exchange.provider.TIMEOUT_S", 0.05)
-        monkeypatch.setattr(provider, "_monotonic", lambda: now_s)
+        monkeypatch.setattr("node.exchange.receipt_certifier.TIMEOUT_S", 0.05)
+        monkeypatch.setattr(provider._clock, "monotonic_s", lambda: now_s)
         monkeypatch.setattr(node, "submit", after_the_outage)
-        provider._places.total = 4  # one consumer gets half
+        provider._table.slots.total = 4  # one consumer gets half
         refused = [await pair.refused({"id_number": "SYN-0001"}) for _ in range(3)]
         assert refused == ["not-certified", "not-certified", "busy"]
         now_s = 3_600.0
@@ -645,7 +645,7 @@ def test_a_revocation_stops_exchanges_only_if_the_ledger_would_accept_it(tmp_pat
             take_record(pair.provider, raw, app, wait="committed", dry_run=False)
         )
         while not taking.done():
-            stopped |= pair.provider.provider.endings.under_way(pair.grant_id)
+            stopped |= pair.provider.provider.revocations.pending.is_pending(pair.grant_id)
             await asyncio.sleep(0)
         try:
             await taking
@@ -698,7 +698,7 @@ def test_a_revocation_stops_a_release_between_two_chunks(
                 yield part
                 sent += 1
                 if sent == 2:
-                    provider.endings.begin(pair.grant_id)
+                    provider.revocations.pending.begin(pair.grant_id)
 
         monkeypatch.setattr(provider, "_release", interrupted)
         assert await pair.refused({}, timeout_s=50.0) == "grant-revoked"

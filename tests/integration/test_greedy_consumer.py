@@ -17,7 +17,8 @@ from contracts.grants import GrantApprove, grant
 from ledger.genesis import Setting
 from node.config import load_config
 from node.exchange.consumer import ExchangeRefused, Received, Wanted
-from node.exchange.preparing import SHORT_MAX, THREADS_MAX
+from node.exchange.preparing import SHORT_MAX
+from node.exchange.source_pool import THREADS_MAX
 from node.http.service import Service
 from node.operator.dev import _found, _put, _sample
 from node.server import running

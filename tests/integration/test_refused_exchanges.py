@@ -37,8 +37,8 @@ from ledger.codec import Format, encode
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.config import load_config
+from node.exchange.batcher import CertifiedItem, ReceiptTerms
 from node.exchange.consumer import ExchangeRefused, Wanted
-from node.exchange.items import Placed, Right
 from node.exchange.preparing import NO_SUBJECTS
 from node.http.exchanges import exchange, requested
 from node.http.models import ExchangeWanted, Verdict
@@ -328,7 +328,7 @@ def test_a_burst_passes_no_limit_and_its_refusals_tell_only_the_limit(
     """Half of the questions match 10 rows, half 11, which a receipt counts as 20."""
     limit = 50
     if another_node_uses_the_grant:  # then this node's reservations do not show it
-        monkeypatch.setattr("node.exchange.preparing.exhausted", lambda *_, **__: None)
+        monkeypatch.setattr("node.exchange.reservations.exhausted", lambda *_, **__: None)
 
     async def scene(bench: Bench) -> None:
         known = [f"SYN-8{number:03}" for number in range(11)]
@@ -381,7 +381,7 @@ def test_receipts_beyond_a_limit_cost_no_blocks(tmp_path: Path) -> None:
         known = grant(bench.provider.node.view(), grant_id)
         assert known is not None
         await bench.provider.provider.tag_keys.of(known)
-        right = Right(1, bench.plain.purpose, bench.plain.legal_basis, subjects_epoch=1)
+        right = ReceiptTerms(1, bench.plain.purpose, bench.plain.legal_basis, subjects_epoch=1)
         before = bench.provider.node.events.height
         waiting = []
         for number, count in enumerate([10, 1_000, *[10] * 198]):
@@ -390,12 +390,12 @@ def test_receipts_beyond_a_limit_cost_no_blocks(tmp_path: Path) -> None:
                 number.to_bytes(32, "big"), none, none, none, count, 1, 0, NO_SUBJECTS
             )
             waiting.append(
-                bench.provider.provider._receipts.add(
+                bench.provider.provider._certifier._batcher.add(
                     grant_id, encode(receipt), rows=count, size_bytes=1, right=right
                 )
             )
         outcomes = await asyncio.gather(*waiting)
-        placed = [number for number, each in enumerate(outcomes) if isinstance(each, Placed)]
+        placed = [number for number, each in enumerate(outcomes) if isinstance(each, CertifiedItem)]
         assert placed == [0, 2, 3, 4, 5], "each receipt that fits after those before it"
         codes = {getattr(each, "code", None) for each in outcomes}
         assert codes == {None, RATE, "rows-exhausted"}
@@ -408,7 +408,7 @@ def test_a_field_that_is_not_granted_is_not_taken_from_a_provider_that_serves_it
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scene(bench: Bench) -> None:
-        monkeypatch.setattr("node.exchange.provider.admissible", lambda *_, **__: None)
+        monkeypatch.setattr("node.exchange.authorizer.admissible", lambda *_, **__: None)
         row = Row("not-granted-field", fields=("id_number", "born"))
         assert await bench.ask(row, bench.plain_id) == row.code
         assert bench.denials() == [], "the provider has refused nothing"

@@ -106,7 +106,7 @@ def test_a_provider_cannot_pass_by_the_tags_of_data_that_it_carries_itself(
         sources = bench.provider.provider._preparer._sources
         source = sources.for_dataset("residents")
         monkeypatch.setattr(sources, "for_dataset", lambda _: source)
-        monkeypatch.setattr("node.exchange.provider.admissible", lambda *_, **__: None)
+        monkeypatch.setattr("node.exchange.authorizer.admissible", lambda *_, **__: None)
         assert await bench.ask(row, grant_id) == "receipt-mismatch"
 
     asked_of(tmp_path, scene)

@@ -4,7 +4,7 @@ There are three replicas on virtual time. One department provides a dataset, one
 one approves each grant together with the provider. The last may also end it. A *race* is one grant:
 one or two exchanges under it, in chunks, and its revocation by the provider or the co-approver, all
 within some tens of milliseconds. Meanwhile processes are paused, killed and cut off. Inputs and
-outputs of an exchange are events here. `node.exchange.provider` decides if a chunk may leave. Then
+outputs of an exchange are events here. The release gate decides if a chunk may leave. Then
 this module checks the decision independently:
 
     no chunk leaves a node whose ledger holds the revocation, nor one that has submitted it
@@ -28,7 +28,7 @@ from contracts.grants import GrantApprove, GrantDecision, GrantRequest
 from contracts.limits import Limits
 from ledger.attachments import items_root
 from ledger.codec import encode
-from node.exchange.provider import Endings, Moment, Release
+from node.exchange.release_gate import GateContext, PendingRevocations, ReleaseGate
 from node.replica import ports
 from sim.keys import DEPARTMENTS, record_signer
 from sim.options import Options
@@ -106,7 +106,7 @@ class Exchange:
     """One exchange at the provider's node. life: of the process that began it."""
 
     grant_id: bytes
-    release: Release
+    release: ReleaseGate
     life: int
     submitted_ms: int
     record_id: bytes
@@ -136,13 +136,13 @@ class RaceWorld(World):
     release: the gate to test. Tests of these checks use a faulty one.
     """
 
-    def __init__(self, tape: Tape, options: Options, release: Callable[..., Release]) -> None:
+    def __init__(self, tape: Tape, options: Options, release: Callable[..., ReleaseGate]) -> None:
         self.gateway = city().node_ids[0]
         self.approver = city().node_ids[1]
         self._make_release = release
         self.races = [Race(grant_id) for grant_id in beginning()[1]]
         self.exchanges: dict[bytes, Exchange] = {}
-        self.endings: dict[int, Endings] = {}
+        self.endings: dict[int, PendingRevocations] = {}
         self.revocations: dict[bytes, Race] = {}
         super().__init__(tape, options, founded=city())
 
@@ -157,7 +157,7 @@ class RaceWorld(World):
     def _settled(self, life: int, record_id: bytes, outcome: Any) -> None:
         race = self.revocations.get(record_id)
         if race is not None and race.by_provider_ms is not None:
-            self.endings.setdefault(life, Endings()).end(race.grant_id)
+            self.endings.setdefault(life, PendingRevocations()).end(race.grant_id)
         exchange = self.exchanges.get(record_id)
         if exchange is None or exchange.life != life or exchange.over:
             return
@@ -209,14 +209,14 @@ class RaceWorld(World):
         if waits and not self.tape.chance(0.01):
             self.at(2, self._chunk, exchange)
             return
-        moment = Moment(
+        moment = GateContext(
             view=chain.view,
             certified_height=self.certified[self.gateway],
             now_ms=self.clock_ms(self.gateway),
             monotonic_ms=self.now_ms,
         )
-        endings = self.endings.setdefault(exchange.life, Endings())
-        stop = exchange.release.take(CHUNK_BYTES, moment, endings)
+        endings = self.endings.setdefault(exchange.life, PendingRevocations())
+        stop = exchange.release.admit(CHUNK_BYTES, moment, endings)
         if stop is not None:
             exchange.over = True
             where = "between chunks" if exchange.sent_bytes else "at once"
@@ -256,7 +256,7 @@ class RaceWorld(World):
         race.revocation, raw = made(department, "grant.revoke", body)
         self.revocations[race.revocation] = race
         if by_provider:
-            self.endings.setdefault(process.life, Endings()).begin(race.grant_id)
+            self.endings.setdefault(process.life, PendingRevocations()).begin(race.grant_id)
             race.by_provider_ms = self.now_ms
         self.submit(node, raw)
 
@@ -274,7 +274,7 @@ class Raced:
     late_ms: int | None
 
 
-def run_races(seed: int, *, release: Callable[..., Release] = Release) -> Raced:
+def run_races(seed: int, *, release: Callable[..., ReleaseGate] = ReleaseGate) -> Raced:
     """Run RACES races. Raises AssertionError if the gate breaks its promise."""
     tape = Tape(seed=seed)
     options = Options(

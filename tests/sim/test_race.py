@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from node.exchange.provider import Endings, Moment, Release, Stop
+from node.exchange.release_gate import GateContext, PendingRevocations, ReleaseGate, StopReason
 from sim.race import WINDOW_MS, run_races
 
 
@@ -43,11 +43,11 @@ def test_nothing_leaves_that_a_revocation_forbids_in_any_races(seed: int) -> Non
     ],
 )
 def test_a_gate_that_misses_a_rule_is_caught(missed: str, spoken: str) -> None:
-    class Blind(Release):
+    class Blind(ReleaseGate):
         """A gate that ignores one reason."""
 
-        def _stop(self, moment: Moment, endings: Endings) -> Stop | None:
-            found = super()._stop(moment, endings)
+        def _check(self, moment: GateContext, endings: PendingRevocations) -> StopReason | None:
+            found = super()._check(moment, endings)
             return None if found is not None and found.code == missed else found
 
     with pytest.raises(AssertionError, match=spoken):

@@ -2,20 +2,22 @@
 
 from harness import PROVIDER, Stage
 
-from node.exchange.provider import Endings, Moment, Release
+from node.exchange.release_gate import GateContext, PendingRevocations, ReleaseGate
 
 
-def moment(stage: Stage, **changes: int) -> Moment:
+def moment(stage: Stage, **changes: int) -> GateContext:
     given = {"certified_height": 10, "now_ms": stage.time_ms, "monotonic_ms": 9_000} | changes
-    return Moment(view=stage.state, **given)
+    return GateContext(view=stage.state, **given)
 
 
-def opened(stage: Stage) -> Release:
-    return Release(stage.grant_id, submitted_ms=1_000, height=10)
+def opened(stage: Stage) -> ReleaseGate:
+    return ReleaseGate(stage.grant_id, submitted_ms=1_000, height=10)
 
 
-def code(stage: Stage, release: Release, endings: Endings | None = None, **changes: int) -> str:
-    stop = release.take(100, moment(stage, **changes), endings or Endings())
+def code(
+    stage: Stage, release: ReleaseGate, endings: PendingRevocations | None = None, **changes: int
+) -> str:
+    stop = release.admit(100, moment(stage, **changes), endings or PendingRevocations())
     return "" if stop is None else stop.code
 
 
@@ -28,7 +30,7 @@ def test_a_chunk_leaves_under_a_certified_receipt_within_the_window(stage: Stage
 def test_nothing_leaves_after_the_window_nor_before_the_certificate(stage: Stage) -> None:
     assert code(stage, opened(stage), monotonic_ms=11_001) == "release-window-over"
     assert code(stage, opened(stage), certified_height=9) == "not-certified"
-    assert code(stage, Release(stage.grant_id, 1_000)) == "not-certified"
+    assert code(stage, ReleaseGate(stage.grant_id, 1_000)) == "not-certified"
 
 
 def test_nothing_leaves_once_the_grant_has_ended_by_state_or_by_clock(stage: Stage) -> None:
@@ -42,7 +44,7 @@ def test_nothing_leaves_once_the_grant_has_ended_by_state_or_by_clock(stage: Sta
 
 
 def test_nothing_leaves_while_an_ending_is_under_way_and_a_stop_is_final(stage: Stage) -> None:
-    endings, release, later = Endings(), opened(stage), opened(stage)
+    endings, release, later = PendingRevocations(), opened(stage), opened(stage)
     endings.begin(stage.grant_id)
     endings.begin(stage.grant_id)
     endings.end(stage.grant_id)

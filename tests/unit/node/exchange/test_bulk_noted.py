@@ -14,8 +14,8 @@ from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.codec import encode
 from ledger.types import Height, LeafIndex
+from node.exchange.batcher import ACTOR
 from node.exchange.bulk import Bulk
-from node.exchange.items import ACTOR
 from node.exchange.journal import Journal
 from node.runtime.notifier import Notifier
 from node.shell.identity import Author, Draft, create_identity

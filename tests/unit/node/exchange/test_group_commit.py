@@ -1,4 +1,4 @@
-"""Changes to a store that gather."""
+"""`node.storage.group_commit`: concurrent changes share one write."""
 
 import asyncio
 import threading
@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from node.exchange.vault import JointWriter
+from node.storage.group_commit import GroupCommitWriter
 
 
 class Writes:
@@ -29,7 +29,7 @@ class Writes:
 def test_entries_gather_while_a_write_is_under_way() -> None:
     async def scene() -> None:
         writes = Writes()
-        writer = JointWriter(writes.write)
+        writer = GroupCommitWriter(writes.write)
         first = writer.write({b"1": b""})
         await asyncio.to_thread(writes.began.wait, 10)
         others = [writer.write({b"2": b""}), writer.write({b"3": b""})]
@@ -46,7 +46,7 @@ def test_entries_gather_while_a_write_is_under_way() -> None:
 def test_whoever_stops_waiting_takes_no_entry_with_it() -> None:
     async def scene() -> None:
         writes = Writes()
-        writer = JointWriter(writes.write)
+        writer = GroupCommitWriter(writes.write)
         gone, stays = writer.write({b"1": b""}), writer.write({b"2": b""})
         gone.cancel()
         writes.may.set()
@@ -60,7 +60,7 @@ def test_a_failed_write_fails_for_each_of_its_exchanges_and_the_next_goes_on() -
     async def scene() -> None:
         writes = Writes(failing=True)
         writes.may.set()
-        writer = JointWriter(writes.write)
+        writer = GroupCommitWriter(writes.write)
         for kept in (writer.write({b"1": b""}), writer.write({b"2": b""})):
             with pytest.raises(OSError, match="full"):
                 await kept
@@ -74,7 +74,7 @@ def test_what_nobody_waits_for_goes_with_the_next_write_that_succeeds() -> None:
     async def scene() -> None:
         writes = Writes(failing=True)
         writes.may.set()
-        writer = JointWriter(writes.write)
+        writer = GroupCommitWriter(writes.write)
         writer.write_later({b"1": None})
         with pytest.raises(OSError, match="full"):
             await writer.write({b"2": b""})
@@ -90,7 +90,7 @@ def test_what_nobody_waits_for_goes_with_the_next_write_that_succeeds() -> None:
 def test_a_later_deletion_counts_although_the_entry_still_waits() -> None:
     async def scene() -> None:
         writes = Writes()
-        writer = JointWriter(writes.write)
+        writer = GroupCommitWriter(writes.write)
         first = writer.write({b"1": b""})
         await asyncio.to_thread(writes.began.wait, 10)
         second = writer.write({b"2": b""})

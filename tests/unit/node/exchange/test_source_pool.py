@@ -1,4 +1,4 @@
-"""`node.exchange.preparing`: every read is carried out, and a slow one holds up nobody for long."""
+"""`node.exchange.source_pool`: every read runs, and a slow one delays others only briefly."""
 
 import asyncio
 import threading
@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from node.exchange.preparing import THREADS_MAX, Readers
+from node.exchange.source_pool import THREADS_MAX, SourcePool
 
 
 def read(
-    readers: Readers,
+    readers: SourcePool,
     work: Callable[[], Any],
     *,
     consumer: str = "one",
@@ -23,7 +23,7 @@ def read(
 
 def test_each_read_gives_what_it_returns_or_raises() -> None:
     async def scene() -> None:
-        readers = Readers()
+        readers = SourcePool()
         reads = [read(readers, lambda number=number: 6 // number) for number in range(4)]
         found = await asyncio.gather(*reads, return_exceptions=True)
         assert isinstance(found[0], ZeroDivisionError)
@@ -35,7 +35,7 @@ def test_each_read_gives_what_it_returns_or_raises() -> None:
 
 def test_reads_behind_slow_ones_are_carried_out_by_another_thread() -> None:
     async def scene() -> None:
-        readers, released = Readers(), threading.Event()
+        readers, released = SourcePool(), threading.Event()
         slow = [read(readers, lambda: released.wait(30)) for _ in range(THREADS_MAX // 2 - 1)]
         await read(readers, released.set)
         assert await asyncio.gather(*slow) == [True] * len(slow)
@@ -45,7 +45,7 @@ def test_reads_behind_slow_ones_are_carried_out_by_another_thread() -> None:
 
 def test_a_read_that_nobody_waits_for_is_carried_out_all_the_same() -> None:
     async def scene() -> None:
-        readers, done = Readers(), threading.Event()
+        readers, done = SourcePool(), threading.Event()
         unwanted = read(readers, done.set)
         unwanted.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -57,7 +57,7 @@ def test_a_read_that_nobody_waits_for_is_carried_out_all_the_same() -> None:
 
 def test_a_consumer_waits_for_its_turn_and_not_for_all_slow_queries_of_another() -> None:
     async def scene() -> None:
-        readers, begun, ends = Readers(), threading.Semaphore(0), threading.Semaphore(0)
+        readers, begun, ends = SourcePool(), threading.Semaphore(0), threading.Semaphore(0)
 
         def slowly() -> bool:
             begun.release()
@@ -81,7 +81,7 @@ def test_a_consumer_waits_for_its_turn_and_not_for_all_slow_queries_of_another()
 
 def test_a_source_that_hangs_holds_up_no_other_one() -> None:
     async def scene() -> None:
-        readers, released = Readers(), threading.Event()
+        readers, released = SourcePool(), threading.Event()
         stuck = [
             read(readers, lambda: released.wait(30), consumer=str(number % 8))
             for number in range(3 * THREADS_MAX)

@@ -1,4 +1,4 @@
-"""`node.exchange.items`: items gather for a batch, but not without end."""
+"""`node.exchange.batcher`: items gather for a batch, but not without end."""
 
 import asyncio
 from types import SimpleNamespace
@@ -9,7 +9,7 @@ import pytest
 
 from contracts.exchanges import Void
 from ledger.codec import encode
-from node.exchange.items import Batcher, Placed
+from node.exchange.batcher import Batcher, CertifiedItem
 from node.replica.ports import Accepted, Rejected
 
 LEFT = Rejected("left-out", "this test has no ledger")
@@ -56,7 +56,7 @@ def test_what_outlasts_an_outage_goes_into_a_new_record(monkeypatch: pytest.Monk
         void = encode(Void(bytes(32), bytes(32), 0, "revoked"))
         given_up, waits = batcher.add(bytes(32), void), batcher.add(bytes(32), void)
         given_up.cancel()
-        assert isinstance(await waits, Placed)
+        assert isinstance(await waits, CertifiedItem)
         assert [len(draft.items) for draft in built] == [1, 1]
 
     node_loop.run(scene())

@@ -1,0 +1,78 @@
+"""Records denied and failed exchange requests on the ledger, with equal ones aggregated."""
+
+import msgspec
+
+from contracts.exchanges import (
+    Denial,
+    ExchangeRequest,
+    request_commitment,
+)
+from ledger.bounded import Shares
+from ledger.codec import encode
+from node.exchange.batcher import Batcher
+from node.exchange.release_clock import ReleaseClock
+from node.exchange.task_set import TaskSet
+from node.shell.identity import Author
+from node.shell.runtime import Node
+
+DENIAL_DELAY_S = 0.2
+"""How long equal denials are aggregated before they are submitted."""
+
+FAILURE_INTERVAL_S = 60.0
+"""Interval at which the failures of all grants, such as an unavailable source, are submitted."""
+
+PENDING_MAX = 1_000
+"""Maximum number of distinct denials that wait for submission, shared fairly among consumers."""
+
+_Key = tuple[bytes, str, str]
+"""Grant id, consumer and error code. The id is empty for grants that do not exist."""
+
+
+class DenialRecorder:
+    """Puts denials on the ledger.
+
+    Attributes:
+        denied: Number of denied requests since the node started, without failures.
+    """
+
+    def __init__(self, *, node: Node, author: Author, clock: ReleaseClock, tasks: TaskSet) -> None:
+        self._node = node
+        self._clock = clock
+        self._tasks = tasks
+        self._batcher = Batcher(
+            "exchange.denials", node=node, author=author, pause_s=lambda: DENIAL_DELAY_S
+        )
+        self._pending: dict[_Key, tuple[bytes, Denial]] = {}
+        self._quota: Shares[str] = Shares(PENDING_MAX)
+        self.denied = 0
+
+    def record_denial(self, request: ExchangeRequest, code: str) -> None:
+        """Record that a request was refused."""
+        self.denied += 1
+        self._aggregate(request, code, DENIAL_DELAY_S)
+
+    def record_failure(self, request: ExchangeRequest, code: str) -> None:
+        """Record that this node was unable to serve a request."""
+        delay_s = FAILURE_INTERVAL_S - self._clock.monotonic_s() % FAILURE_INTERVAL_S
+        self._aggregate(request, code, delay_s)
+
+    async def stop(self) -> None:
+        """Submit the queued denials and wait for the outcome."""
+        await self._batcher.stop()
+
+    def _aggregate(self, request: ExchangeRequest, code: str, delay_s: float) -> None:
+        key = (b"" if code == "unknown-grant" else request.grant_id, request.consumer, code)
+        if key in self._pending:
+            grant_id, denial = self._pending[key]
+            self._pending[key] = grant_id, msgspec.structs.replace(denial, count=denial.count + 1)
+        elif self._quota.take(request.consumer):
+            commitment = request_commitment(self._node.ledger_id, request)
+            denial = Denial(request.exchange_id, request.consumer, commitment, code, 1)
+            self._pending[key] = request.grant_id, denial
+            self._tasks.spawn(self._submit_after(delay_s, key))
+
+    async def _submit_after(self, delay_s: float, key: _Key) -> None:
+        await self._tasks.sleep(delay_s)
+        grant_id, denial = self._pending.pop(key)
+        self._quota.give_back(denial.consumer)
+        await self._batcher.add(grant_id, encode(denial))

@@ -1,0 +1,218 @@
+"""The life cycle of a provider's exchanges after their data was read.
+
+    CERTIFYING ── receipt certified ──> OPEN ── release ended ──> RETAINED ──> ENDED
+        └─ receipt rejected ─> ENDED      └─ release ended, not repeatable ─> ENDED
+
+An exchange occupies one of its consumer's concurrency slots until it is retained or has ended. If
+it ends before all chunks were sent, its receipt is voided.
+"""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import Enum
+
+from contracts.exchanges import (
+    Void,
+)
+from contracts.limits import stepped_bytes
+from ledger.bounded import Kept, Shares
+from node.exchange.batcher import CertifiedItem
+from node.exchange.preparing import Prepared
+from node.exchange.release_clock import ReleaseClock
+from node.exchange.release_gate import ReleaseGate, StopReason
+from node.exchange.vault import Vault
+from node.exchange.voids import VoidRecorder
+from node.peers.rpc import RpcError
+from node.system.rlimits import descriptors_max
+
+REPEATABLE_S = 600.0
+"""How long a repeatable exchange is retained."""
+
+RETAINED_MAX = 4_096
+"""Maximum number of exchanges that are retained in case their release did not arrive."""
+
+DESCRIPTOR_DIVISOR = 16
+"""Retained spool files may use 1/n of the process's file descriptors."""
+
+SPOOL_DIVISOR = 16
+"""Retained results in files, and those in memory, may each use 1/n of the spool."""
+
+
+class ExchangeState(Enum):
+    """The states in the diagram above."""
+
+    CERTIFYING = 1
+    OPEN = 2
+    RETAINED = 3
+    ENDED = 4
+
+
+@dataclass(slots=True, eq=False)
+class ProviderExchange:
+    """An exchange whose data was read.
+
+    Attributes:
+        certified: Resolves to the receipt's location on the ledger, or raises `RpcError`.
+        item: The encoded receipt.
+        sent: Number of chunks that have passed the gate.
+        timer: Ends the current state.
+        settled: Whether the node has decided if the receipt must be voided.
+    """
+
+    prepared: Prepared
+    gate: ReleaseGate
+    certified: asyncio.Future[CertifiedItem]
+    item: bytes = b""
+    state: ExchangeState = ExchangeState.CERTIFYING
+    sent: int = 0
+    timer: asyncio.TimerHandle | None = None
+    settled: bool = False
+
+    @property
+    def is_complete(self) -> bool:
+        """True if all chunks were sent."""
+        return self.sent == self.prepared.result.count
+
+    @property
+    def may_be_requested_again(self) -> bool:
+        """True if the consumer may resume or repeat the release after a broken connection.
+
+        A repeatable exchange qualifies even if nothing was sent, unless it was refused.
+        """
+        if self.prepared.asked.repeatable:
+            return self.gate.stopped is None or self.gate.stopped.is_window_expiry
+        return self.is_complete and self.prepared.result.count > 1
+
+
+class ExchangeTable:
+    """A provider's current exchanges, their concurrency slots and their state transitions.
+
+    Attributes:
+        slots: Concurrency slots by consumer. The caller takes one before it prepares an exchange.
+            From `add` on, the table is responsible for returning it.
+        repeatable: The tasks that prepare or have prepared repeatable exchanges, by exchange id.
+        served: Number of completed exchanges since the node started.
+    """
+
+    def __init__(
+        self,
+        *,
+        in_flight_max: int,
+        spool_bytes_max: int,
+        vault: Vault,
+        voids: VoidRecorder,
+        clock: ReleaseClock,
+    ) -> None:
+        self._vault = vault
+        self._voids = voids
+        self._clock = clock
+        self._exchanges: dict[bytes, ProviderExchange] = {}
+        size_max = spool_bytes_max // SPOOL_DIVISOR
+        files_max = min(RETAINED_MAX, descriptors_max() // DESCRIPTOR_DIVISOR)
+        self._in_memory: Kept[bytes, str] = Kept(count_max=RETAINED_MAX, size_max=size_max)
+        self._in_files: Kept[bytes, str] = Kept(count_max=files_max, size_max=size_max)
+        self.slots: Shares[str] = Shares(in_flight_max)
+        self.repeatable: dict[bytes, asyncio.Task[ProviderExchange]] = {}
+        self.served = 0
+
+    def get(self, exchange_id: bytes) -> ProviderExchange | None:
+        """Return an exchange, or None if it is unknown or has ended."""
+        return self._exchanges.get(exchange_id)
+
+    def add(self, prepared: Prepared) -> ProviderExchange:
+        """Add an exchange whose receipt is about to be submitted, and start its release window."""
+        gate = ReleaseGate(prepared.asked.grant_id, self._clock.monotonic_ms())
+        exchange = ProviderExchange(prepared, gate, asyncio.get_running_loop().create_future())
+        self._exchanges[prepared.asked.exchange_id] = exchange
+        return exchange
+
+    def open(self, exchange: ProviderExchange, receipt: CertifiedItem) -> None:
+        """Allow the release for the rest of its window, now that the receipt is certified."""
+        exchange.gate.height = receipt.place.height
+        exchange.prepared.subjects = None
+        exchange.certified.set_result(receipt)
+        exchange.state = ExchangeState.OPEN
+        if exchange.gate.stopped is None:
+            _set_timer(exchange, self._clock.remaining_s(exchange.gate), self.close)
+        else:
+            self._end(exchange)
+
+    def fail(self, exchange: ProviderExchange, error: RpcError) -> None:
+        """End an exchange that got no receipt. Its consumer receives `error`."""
+        exchange.certified.set_exception(error)
+        exchange.certified.exception()  # mark it as retrieved; nobody may be waiting
+        exchange.settled = True
+        self._end(exchange)
+
+    def close(self, exchange: ProviderExchange) -> None:
+        """Free the consumer's slot after the release has completed, stopped or timed out.
+
+        An exchange that may be requested again is retained while there is capacity: until its
+        window expires, or for `REPEATABLE_S` if it is repeatable.
+        """
+        if exchange.state not in (ExchangeState.OPEN, ExchangeState.RETAINED):
+            return
+        if not exchange.may_be_requested_again:
+            self._end(exchange)
+        elif exchange.state is ExchangeState.OPEN:
+            self._retain(exchange)
+
+    def stop_all(self, reason: StopReason) -> None:
+        """Stop all releases. An exchange without a receipt ends once its outcome is known."""
+        for exchange in list(self._exchanges.values()):
+            exchange.gate.stop(reason)
+            if exchange.state is not ExchangeState.CERTIFYING:
+                self._end(exchange)
+
+    def _retain(self, exchange: ProviderExchange) -> None:
+        prepared, request = exchange.prepared, exchange.prepared.asked
+        exchange.state = ExchangeState.RETAINED
+        self.slots.give_back(request.consumer)
+        if exchange.is_complete:
+            self._settle(exchange)
+        retain_s = REPEATABLE_S if request.repeatable else self._clock.remaining_s(exchange.gate)
+        _set_timer(exchange, retain_s, self._end)
+        retained = self._in_memory if prepared.result.is_small else self._in_files
+        for evicted in retained.add(request.exchange_id, request.consumer, prepared.held_bytes):
+            self._end(self._exchanges[evicted])
+
+    def _end(self, exchange: ProviderExchange) -> None:
+        if exchange.state is ExchangeState.ENDED:
+            return
+        request = exchange.prepared.asked
+        if exchange.state is not ExchangeState.RETAINED:
+            self.slots.give_back(request.consumer)
+        exchange.state = ExchangeState.ENDED
+        if exchange.timer is not None:
+            exchange.timer.cancel()
+        exchange.gate.stop(StopReason("release-window-over", "it is kept no longer; ask again"))
+        if not exchange.settled:
+            self._settle(exchange)
+        self._in_memory.remove(request.exchange_id)
+        self._in_files.remove(request.exchange_id)
+        self.repeatable.pop(request.exchange_id, None)
+        del self._exchanges[request.exchange_id]
+        exchange.prepared.result.discard()
+
+    def _settle(self, exchange: ProviderExchange) -> None:
+        """Count the exchange as served if it is complete. Otherwise void its receipt."""
+        exchange.settled = True
+        request, gate = exchange.prepared.asked, exchange.gate
+        if exchange.is_complete:
+            self.served += 1
+            self._vault.end(request.exchange_id)
+            return
+        assert gate.stopped is not None, "the exchange has ended"
+        delivered_bytes = stepped_bytes(gate.delivered_bytes) if gate.delivered_bytes else 0
+        record_id = exchange.certified.result().record.record_id
+        void = Void(request.exchange_id, record_id, delivered_bytes, gate.stopped.code[:200])
+        self._voids.record(request.grant_id, void)
+
+
+def _set_timer(
+    exchange: ProviderExchange, delay_s: float, transition: Callable[[ProviderExchange], None]
+) -> None:
+    if exchange.timer is not None:
+        exchange.timer.cancel()
+    exchange.timer = asyncio.get_running_loop().call_later(max(0.0, delay_s), transition, exchange)

@@ -1,0 +1,174 @@
+"""Submits a provider's receipts in batches, and opens each release once it is certified."""
+
+import asyncio
+import contextlib
+from collections.abc import Iterator
+
+import structlog
+
+from contracts.limits import Counts
+from contracts.refusals import Refusal
+from ledger.codec import encode
+from node.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
+from node.exchange.denials import DenialRecorder
+from node.exchange.exchange_table import ExchangeTable, ProviderExchange
+from node.exchange.preparing import Preparer
+from node.exchange.release_clock import ReleaseClock
+from node.exchange.release_gate import StopReason
+from node.exchange.reservations import Reservations
+from node.exchange.vault import Vault
+from node.peers.rpc import RpcError
+from node.replica import ports
+from node.shell.identity import Author
+from node.shell.runtime import Node, Unknown
+
+DELAY_PER_EXCHANGE_S = 0.001
+"""Batching delay for each additional exchange in flight."""
+
+DELAY_S_MAX = 0.05
+
+IDLE_DELAY_DIVISOR = 10
+"""The delay shrinks to 1/n once no other exchange is being prepared.
+
+With 64 exchanges in flight, each then takes a tenth less CPU time than without any delay.
+"""
+
+AMOUNT_REJECTIONS = ("rows-exhausted", "bytes-exhausted")
+"""Rejections of a receipt that depend on the data."""
+
+TIMED_OUT = ports.Rejected("not-certified", "the receipt was not certified in time")
+
+NODE_FAILURES = ("busy", "disk-unavailable", "internal-error", TIMED_OUT.code)
+"""Rejections that are not the request's fault, and so are not recorded as denials."""
+
+log = structlog.get_logger("concordat.exchange")
+
+
+class ReceiptCertifier:
+    """Gets receipts certified, and ends their reservations.
+
+    Attributes:
+        preparing: Number of exchanges whose receipts are expected soon.
+    """
+
+    def __init__(
+        self,
+        *,
+        node: Node,
+        author: Author,
+        vault: Vault,
+        table: ExchangeTable,
+        preparer: Preparer,
+        reservations: Reservations,
+        denials: DenialRecorder,
+        clock: ReleaseClock,
+    ) -> None:
+        self._vault = vault
+        self._table = table
+        self._preparer = preparer
+        self._reservations = reservations
+        self._denials = denials
+        self._clock = clock
+        self._batcher = Batcher(
+            "exchange.receipts", node=node, author=author, keep=vault.begin, pause_s=self._delay_s
+        )
+        self.preparing = 0
+
+    @contextlib.contextmanager
+    def expect_receipt(self) -> Iterator[None]:
+        """Let batches wait longer during the context, in which an exchange is being prepared."""
+        self.preparing += 1
+        try:
+            yield
+        finally:
+            self.preparing -= 1
+
+    def submit(self, exchange: ProviderExchange) -> None:
+        """Queue the receipt of an exchange. `wait_for_receipt` returns the outcome."""
+        prepared = exchange.prepared
+        exchange.item = encode(prepared.receipt)
+        vault_entry, prepared.begun = prepared.begun, None
+        if prepared.denied is not None:
+            exchange.gate.stop(StopReason(prepared.denied.code, prepared.denied.detail))
+
+        def check_timeout() -> ports.Rejected | None:
+            waited_ms = self._clock.monotonic_ms() - exchange.gate.submitted_ms
+            return None if waited_ms <= 1_000 * TIMEOUT_S else TIMED_OUT
+
+        self._batcher.add(
+            prepared.asked.grant_id,
+            exchange.item,
+            rows=prepared.receipt.rows,
+            size_bytes=prepared.receipt.size_bytes,
+            right=prepared.right,
+            begun=vault_entry,
+            leaving=check_timeout,
+            pause_s=None if self.preparing else self._delay_s() / IDLE_DELAY_DIVISOR,
+        ).add_done_callback(lambda done: self._handle_outcome(exchange, done.result()))
+
+    async def stop(self) -> None:
+        """Submit the queued receipts and wait for the outcome."""
+        await self._batcher.stop()
+
+    def _delay_s(self) -> float:
+        return min(DELAY_S_MAX, DELAY_PER_EXCHANGE_S * (self._table.slots.used - 1))
+
+    def _handle_outcome(self, exchange: ProviderExchange, outcome: Outcome) -> None:
+        if self._resubmit_as_refusal(exchange, outcome):
+            return
+        prepared, request = exchange.prepared, exchange.prepared.asked
+        if isinstance(outcome, CertifiedItem):
+            self._reservations.end(request.grant_id, Counts())
+            if prepared.denied is not None:
+                self._denials.record_denial(request, prepared.denied.code)
+            self._table.open(exchange, outcome)
+            return
+        self._reservations.end(request.grant_id, prepared.counts)
+        if isinstance(outcome, Unknown):  # the node is stopping; recovery settles the exchange
+            outcome = TIMED_OUT
+        else:
+            self._vault.end(request.exchange_id)
+            if outcome.code not in NODE_FAILURES:
+                self._denials.record_denial(request, outcome.code)
+        self._table.fail(exchange, RpcError(outcome.code, outcome.detail))
+
+    def _resubmit_as_refusal(self, exchange: ProviderExchange, outcome: Outcome) -> bool:
+        """Replace a receipt that was rejected for its amounts by one for the smallest amount.
+
+        Such a rejection reveals something about the data, so it has to count against the grant. It
+        occurs if another node of the department used the grant meanwhile, or if a new version
+        lowered the limits.
+
+        Returns:
+            True if a replacement was submitted.
+        """
+        prepared = exchange.prepared
+        if not isinstance(outcome, ports.Rejected) or outcome.code not in AMOUNT_REJECTIONS:
+            return False
+        if prepared.denied is not None:
+            return False
+        refusal = Refusal(outcome.code, outcome.detail)
+        try:
+            exchange.prepared = self._preparer.replace_with_refusal(prepared, refusal)
+        except RpcError as error:
+            log.error("a refusal has no receipt", code=error.code, detail=error.detail)
+            return False
+        self._reservations.reduce(prepared.known.grant_id, prepared.counts)
+        self.submit(exchange)
+        return True
+
+
+async def wait_for_receipt(exchange: ProviderExchange) -> CertifiedItem:
+    """Wait until the receipt of an exchange is certified.
+
+    After a timeout the exchange keeps its concurrency slot until the outcome is known. So an outage
+    exhausts the slots and no other resource.
+
+    Raises:
+        RpcError: The receipt was rejected, or not certified within `TIMEOUT_S`.
+    """
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            return await asyncio.shield(exchange.certified)
+    except TimeoutError:
+        raise RpcError(TIMED_OUT.code, TIMED_OUT.detail) from None

@@ -1,0 +1,142 @@
+"""The release gate: decides before each chunk whether data may still leave the provider's node.
+
+The gate is what makes a revocation take effect during a transfer (promise P2 of the threat model).
+No other code makes this decision. It does no I/O and reads no clock, so the simulator runs it
+unchanged (`tests/sim/race.py`).
+
+    submitted ── receipt certified ──> open ── every chunk passes ──> complete
+        │                               └─ a chunk is refused ─> stopped; the receipt is voided
+        └─ receipt rejected ─> nothing was sent, and there is nothing to void
+
+A chunk passes only if all of these conditions hold:
+
+1. The receipt is certified in the ledger that this node has executed.
+2. At most `release-window-ms` have passed on the monotonic clock since the receipt was submitted.
+   So a partitioned node, which cannot learn of a revocation, soon stops sending, and a restart
+   closes every window.
+3. This node is not itself submitting a revocation or suspension of the grant.
+4. The grant is valid according to this node's clock and its *executed* state, durable or not.
+
+The caller must write each chunk in the same event loop iteration in which the gate lets it pass.
+
+A stopped gate never reopens, whatever happens to the grant. Only if the window has expired may the
+provider create a new gate for the same exchange: the consumer repeats its request, and a read
+barrier confirms that this node knows all committed records. The new window starts just before that
+barrier.
+"""
+
+from dataclasses import dataclass, field
+
+from contracts.consortium import setting
+from contracts.grants import grant, standing
+from contracts.state import View
+
+
+@dataclass(frozen=True, slots=True)
+class StopReason:
+    """Why a release was stopped.
+
+    Attributes:
+        code: An error code, such as `grant-revoked`, `release-window-over` or `not-certified`.
+        detail: An explanation for the consumer.
+    """
+
+    code: str
+    detail: str
+
+    @property
+    def is_window_expiry(self) -> bool:
+        """True if only the release window expired, so that a new one may be opened."""
+        return self.code == "release-window-over"
+
+
+@dataclass(frozen=True, slots=True)
+class GateContext:
+    """State and clocks that the release gate checks before each chunk.
+
+    Attributes:
+        view: The state that the node has executed.
+        certified_height: The height of its latest certified block.
+        now_ms: Unix time.
+        monotonic_ms: The time on a monotonic clock.
+    """
+
+    view: View
+    certified_height: int
+    now_ms: int
+    monotonic_ms: int
+
+
+@dataclass(slots=True)
+class PendingRevocations:
+    """Grants whose revocation or suspension this node is submitting.
+
+    Their releases stop at once, without waiting for the ledger. Several records can be pending for
+    one grant, so they are counted.
+    """
+
+    _counts: dict[bytes, int] = field(default_factory=dict)
+
+    def begin(self, grant_id: bytes) -> None:
+        """Register a record that is about to be submitted."""
+        self._counts[grant_id] = self._counts.get(grant_id, 0) + 1
+
+    def end(self, grant_id: bytes) -> None:
+        """Unregister a record that was executed or rejected."""
+        remaining = self._counts.pop(grant_id, 1) - 1
+        if remaining > 0:
+            self._counts[grant_id] = remaining
+
+    def is_pending(self, grant_id: bytes) -> bool:
+        """Return True if a revocation or suspension of the grant is being submitted."""
+        return grant_id in self._counts
+
+
+@dataclass(slots=True)
+class ReleaseGate:
+    """The gate for one release window of one exchange.
+
+    Attributes:
+        submitted_ms: Start of the window on the monotonic clock. It is read before the receipt is
+            submitted or, for a repeated release, before the read barrier.
+        height: Height of the block with the receipt, or None while unknown.
+        delivered_bytes: Content bytes that have passed.
+        stopped: Why no more data may pass, or None while the gate is open.
+    """
+
+    grant_id: bytes
+    submitted_ms: int
+    height: int | None = None
+    delivered_bytes: int = 0
+    stopped: StopReason | None = None
+
+    def admit(
+        self, size_bytes: int, context: GateContext, revocations: PendingRevocations
+    ) -> StopReason | None:
+        """Decide whether a chunk may be sent now, and count it if so.
+
+        Returns:
+            None if the chunk may be sent, otherwise the reason, which is final.
+        """
+        if self.stopped is None:
+            self.stopped = self._check(context, revocations)
+        if self.stopped is None:
+            self.delivered_bytes += size_bytes
+        return self.stopped
+
+    def stop(self, reason: StopReason) -> None:
+        """Stop the release permanently. An earlier reason takes precedence."""
+        self.stopped = self.stopped or reason
+
+    def _check(self, context: GateContext, revocations: PendingRevocations) -> StopReason | None:
+        if self.height is None or self.height > context.certified_height:
+            return StopReason("not-certified", "the receipt is not certified at this node")
+        window_ms = setting(context.view, "release-window-ms")
+        if context.monotonic_ms - self.submitted_ms > window_ms:
+            return StopReason("release-window-over", "it took too long; ask again")
+        if revocations.is_pending(self.grant_id):
+            return StopReason("grant-revoked", "the revocation is on its way to the ledger")
+        current = grant(context.view, self.grant_id)
+        assert current is not None, "a receipt on the ledger has its grant"
+        refusal = standing(context.view, current, time_ms=context.now_ms)
+        return None if refusal is None else StopReason(refusal.code, refusal.detail)

@@ -1,0 +1,71 @@
+"""Resubmits revocations and suspensions whose outcome is unknown, also across restarts."""
+
+import asyncio
+
+from ledger.records import Record
+from node.exchange.batcher import (
+    TRANSIENT_REJECTIONS,
+)
+from node.exchange.release_gate import PendingRevocations
+from node.exchange.task_set import TaskSet
+from node.exchange.vault import Vault
+from node.replica import ports
+from node.shell.identity import Author
+from node.shell.runtime import Node, Unknown
+
+RETRY_S = 1.0
+"""Delay before a record is resubmitted after a transient rejection."""
+
+
+class RevocationSubmitter:
+    """Keeps a grant's releases stopped until the ledger accepts or rejects its revocation.
+
+    Attributes:
+        pending: The grants that the release gate blocks. From construction on, it includes those
+            whose revocation was pending at the last shutdown.
+    """
+
+    def __init__(self, *, node: Node, author: Author, vault: Vault, tasks: TaskSet) -> None:
+        self._node = node
+        self._author = author
+        self._vault = vault
+        self._tasks = tasks
+        self._interrupted = vault.endings()
+        self.pending = PendingRevocations()
+        for grant_id, _ in self._interrupted:
+            self.pending.begin(grant_id)
+
+    def resubmit(self, grant_id: bytes, record: Record) -> asyncio.Future[None]:
+        """Persist a record, and submit it in the background until its outcome is known.
+
+        The caller has called `pending.begin`; this class makes the matching call of `pending.end`.
+
+        Returns:
+            A future that is done once the record is on disk. It raises `Unavailable` if the write
+            fails.
+        """
+        written = self._vault.keep_ending(grant_id, record)
+        self._tasks.spawn(self._submit(grant_id, record, stored_id=record.record_id))
+        return written
+
+    def recover(self) -> None:
+        """Resume submitting the records that were pending at the last shutdown."""
+        interrupted, self._interrupted = self._interrupted, []
+        for grant_id, record in interrupted:
+            renewed = self._author.renew(record)  # the key or the ledger may have changed
+            self._tasks.spawn(self._submit(grant_id, renewed, stored_id=record.record_id))
+
+    async def _submit(self, grant_id: bytes, record: Record, *, stored_id: bytes) -> None:
+        while not self._tasks.is_stopping:
+            outcome = await self._node.submit(record.to_bytes(), wait="certified", timeout_s=None)
+            if isinstance(outcome, Unknown):
+                return  # the node is stopping
+            if isinstance(outcome, ports.Accepted) or outcome.code not in TRANSIENT_REJECTIONS:
+                self.pending.end(grant_id)
+                self._vault.forget_ending(stored_id)
+                return
+            if outcome.code == "key-spent":
+                return  # resumed after a restart with a new key, or on a successor ledger
+            if outcome.code == "expired":
+                record = self._author.renew(record)
+            await self._tasks.sleep(RETRY_S)
