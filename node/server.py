@@ -21,11 +21,12 @@ from node.exchange.asking import ANSWERS, ASK, PersonsQuestions
 from node.exchange.bulk import VALID_MS as BULK_VALID_MS
 from node.exchange.bulk import Bulk
 from node.exchange.consumer import Consumer
+from node.exchange.idempotency_store import IdempotencyStore
 from node.exchange.indexing import LISTED, OPENED, Indexing
 from node.exchange.journal import Journal
 from node.exchange.portals import Portals
 from node.exchange.provider import Provider
-from node.exchange.retries import Retained, Retries
+from node.exchange.retries import Retries
 from node.exchange.showing import TOLD
 from node.exchange.sources.registry import load_sources
 from node.exchange.spool import Spool
@@ -286,7 +287,7 @@ def _parts(node: Node, config: Config, identity: Identity) -> dict[str, Any]:
     )
     author, bulk_author = made(), made(valid_ms=BULK_VALID_MS)
     consumer = Consumer(node=node, author=author, vault=vault, spool=spool())
-    retained = Retained(folder / "retained", identity, node.alarms, node.clock.now_ms)
+    retained = IdempotencyStore(folder / "retained", identity, node.alarms, node.clock.now_ms)
     indexing = Indexing(node=node, author=author, vault=vault, folder=folder / "uses")
     provider = Provider(
         node=node, author=author, sources=sources, vault=vault, spool=spool(), indexing=indexing

@@ -13,17 +13,18 @@ Promise P1: the provider releases nothing before its receipt is certified. The c
 app nothing before it has checked that receipt in its own copy of the ledger. Promise P2: once a
 provider's node has executed or is submitting a revocation, it sends no further chunk.
 
-One exchange, from call to call:
+Start with `provider` and `consumer`, which lead an exchange through these steps:
 
-    consumer.Consumer.exchange          makes and signs the request, calls the provider's node
-      provider.Provider.serve           checks it, judges it by grant and ledger
-        preparing.Preparer.prepare      reads the source, spools the chunks, makes the receipt
-        items.Batcher.add               keeps what opens the receipt, and puts it on the ledger
-      provider.Provider._release        sends head and chunks while they may leave
-    consumer.Consumer._check            finds the receipt in the own ledger and compares it
+| step                         | modules                                                        |
+|------------------------------|----------------------------------------------------------------|
+| send the request             | `release_fetcher`; `retries`, `idempotency_store`              |
+| authorize                    | `authorizer`, `reservations`, `denials`                        |
+| fetch                        | `preparing`, `source_pool`, `sources`                          |
+| identify data subjects       | `preparing`, `tagging`                                         |
+| spool                        | `spool`                                                        |
+| certify the receipt          | `receipt_certifier`, `batcher`, `vault`                        |
+| release                      | `release_gate`, `exchange_table`, `revocations`, `voids`       |
+| verify and acknowledge       | `receipt_verifier`, `items`, `acknowledger`                    |
 
-Modules: `provider`, `consumer` the two sides · `preparing` reads the data within the grant's
-limits · `spool` chunks and messages of a release · `items` receipts and the like on the ledger ·
-`vault` keeps blindings and tags, encrypted · `retries` repeats an answer · `bulk` exchanges that
-took place elsewhere, `journal` those that are on the ledger · `sources` the department's data.
+`bulk` and `journal` record exchanges that took place outside the nodes.
 """

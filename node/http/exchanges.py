@@ -13,7 +13,8 @@ from contracts.grants import grant
 from contracts.refusals import REFUSALS
 from ledger.records import parse_leaf
 from ledger.store_keys import find_record, read_leaf
-from node.exchange.consumer import ExchangeRefused, Received, Wanted, query_bytes
+from node.exchange.consumer import Received, Wanted, query_bytes
+from node.exchange.errors import ExchangeRefused
 from node.exchange.preparing import query_of, unnamed
 from node.exchange.remedies import FAILURES
 from node.exchange.retries import OtherContent

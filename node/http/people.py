@@ -26,7 +26,8 @@ from ledger.errors import LedgerError
 from ledger.state_tree import StateProof
 from ledger.store_keys import read_number
 from node.exchange.asking import ask_nodes
-from node.exchange.consumer import ExchangeRefused, Received, Wanted
+from node.exchange.consumer import Received, Wanted
+from node.exchange.errors import ExchangeRefused
 from node.exchange.portals import newest_access
 from node.exchange.remedies import FAILURES
 from node.exchange.showing import (

@@ -29,7 +29,8 @@ from bench.cluster import DAY_MS, NAMES
 from contracts.grants import GrantRequest, grant
 from contracts.limits import Limits
 from node.config import load_config
-from node.exchange.consumer import ExchangeRefused, Wanted
+from node.exchange.consumer import Wanted
+from node.exchange.errors import ExchangeRefused
 from node.http.service import Service
 from node.operator.dev import _put
 from node.server import running

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
-from node.exchange.consumer import Consumer
+from node.exchange.acknowledger import Acknowledger
 from node.exchange.provider import Provider
 
 CHUNKS = 3
@@ -39,7 +39,7 @@ def _chunk() -> None:
 
 
 def _acknowledge() -> None:
-    Consumer._acknowledge_soon = die  # type: ignore[method-assign]
+    Acknowledger.acknowledge = die  # type: ignore[method-assign]
 
 
 POINTS = {"chunk": _chunk, "acknowledge": _acknowledge}

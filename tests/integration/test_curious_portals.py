@@ -13,7 +13,8 @@ from contracts.grants import Grant, GrantApprove, grant
 from contracts.membership import NameIssuer
 from ledger.codec import encode
 from node.exchange import portals
-from node.exchange.consumer import ExchangeRefused, Wanted
+from node.exchange.consumer import Wanted
+from node.exchange.errors import ExchangeRefused
 from node.exchange.showing import TOLD, TOLD_ANSWER, ToldWanted
 from node.http.service import Service
 from node.operator.dev import _put

@@ -13,9 +13,11 @@ from test_large import fill, names_of
 from contracts.exchanges import Void, opens
 from contracts.grants import GrantDecision, grant
 from ledger import store_keys
-from node.exchange import retries
-from node.exchange.consumer import ExchangeRefused, Received, Wanted
-from node.exchange.retries import RETAINED_MS, OtherContent, Retained, Retries
+from node.exchange import idempotency_store
+from node.exchange.consumer import Received, Wanted
+from node.exchange.errors import ExchangeRefused
+from node.exchange.idempotency_store import RETAINED_MS, IdempotencyStore
+from node.exchange.retries import OtherContent, Retries
 from node.http.app import make_app
 from node.peers import rpc
 from node.replica.ports import Accepted
@@ -57,7 +59,9 @@ async def reopened(pair: Pair, *, after_ms: int = 0) -> None:
     await service.retries.close()
     path = service.retries._retained._store.path
     node = service.node
-    kept = Retained(path, node.identity, node.alarms, lambda: node.clock.now_ms() + after_ms)
+    kept = IdempotencyStore(
+        path, node.identity, node.alarms, lambda: node.clock.now_ms() + after_ms
+    )
     object.__setattr__(service, "retries", Retries(node, service.consumer, kept))
 
 
@@ -271,7 +275,7 @@ def test_a_large_answer_is_kept_on_disk_encrypted_until_its_time_is_over(tmp_pat
 def test_an_app_s_oldest_answers_make_room_for_its_new_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(retries, "RETAINED_MAX", 4)
+    monkeypatch.setattr(idempotency_store, "RETAINED_MAX", 4)
 
     async def scene(pair: Pair) -> None:
         first, second, third = [await once(pair, key) for key in "abc"]

@@ -30,7 +30,8 @@ from contracts.indexes import newest_index
 from contracts.subjects import proved_tag
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
-from node.exchange.consumer import ExchangeRefused, Wanted, query_bytes
+from node.exchange.consumer import Wanted, query_bytes
+from node.exchange.errors import ExchangeRefused
 from node.exchange.indexing import Indexing
 from node.exchange.vault import Provided, Requested
 from node.http import people

@@ -35,7 +35,8 @@ from ledger.types import LeafIndex
 from node.config import load_config
 from node.errors import Unavailable
 from node.exchange.batcher import ReceiptTerms
-from node.exchange.consumer import ExchangeRefused, Received, Wanted
+from node.exchange.consumer import Received, Wanted
+from node.exchange.errors import ExchangeRefused
 from node.exchange.preparing import NO_SUBJECTS
 from node.exchange.provider import Provider
 from node.exchange.spool import ReleaseHead, Resume
@@ -472,7 +473,9 @@ def test_an_exchange_that_is_cancelled_while_its_source_is_read_has_a_receipt_an
         source = pair.provider.node.config.base / "residents.db"
         with closing(sqlite3.connect(source, isolation_level=None)) as database:
             database.execute("BEGIN EXCLUSIVE")  # the read waits
-            answer = provider.serve(pair.consumer.node.identity.node_id, consumer._signed(asked))
+            answer = provider.serve(
+                pair.consumer.node.identity.node_id, consumer._fetcher.sign(asked)
+            )
             asking = asyncio.ensure_future(anext(answer))
             while not provider._certifier.preparing:
                 await asyncio.sleep(0)
@@ -499,7 +502,7 @@ def test_what_was_written_before_a_consumer_cancels_counts_as_sent(tmp_path: Pat
             async with aclosing(answer):
                 return (await anext(answer))()
 
-        first = await written(provider.serve(sender, consumer._signed(asked)))
+        first = await written(provider.serve(sender, consumer._fetcher.sign(asked)))
         resumed = await written(provider.resume(sender, encode(Resume(asked.exchange_id, 0))))
         assert resumed == first and len(first) == 2, "the head and the only chunk"
         await provider.stop()
@@ -766,9 +769,9 @@ def test_a_release_that_never_ends_is_given_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scene(pair: Pair) -> None:
-        consumer = pair.consumer.consumer
-        now = consumer._now
-        monkeypatch.setattr(consumer, "_now", lambda: now() - 3_600)  # it began an hour ago
+        fetcher = pair.consumer.consumer._fetcher
+        now = fetcher._now
+        monkeypatch.setattr(fetcher, "_now", lambda: now() - 3_600)  # it began an hour ago
         assert await pair.refused({"id_number": "SYN-0001"}) == "provider-unavailable"
 
     run(tmp_path, scene)

@@ -16,7 +16,8 @@ from test_large import LONG_MS, ONE, fill, limit
 from contracts.grants import GrantApprove, grant
 from ledger.genesis import Setting
 from node.config import load_config
-from node.exchange.consumer import ExchangeRefused, Received, Wanted
+from node.exchange.consumer import Received, Wanted
+from node.exchange.errors import ExchangeRefused
 from node.exchange.preparing import SHORT_MAX
 from node.exchange.source_pool import THREADS_MAX
 from node.http.service import Service

@@ -38,7 +38,8 @@ from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.config import load_config
 from node.exchange.batcher import CertifiedItem, ReceiptTerms
-from node.exchange.consumer import ExchangeRefused, Wanted
+from node.exchange.consumer import Wanted
+from node.exchange.errors import ExchangeRefused
 from node.exchange.preparing import NO_SUBJECTS
 from node.http.exchanges import exchange, requested
 from node.http.models import ExchangeWanted, Verdict

@@ -1,4 +1,4 @@
-"""`node.exchange.retries`: what gives way to newer answers leaves nothing behind."""
+"""`node.exchange.idempotency_store`: evicted entries leave no chunks behind."""
 
 import asyncio
 import os
@@ -8,8 +8,9 @@ from pathlib import Path
 import pytest
 
 from contracts.exchanges import ExchangeRequest
-from node.exchange import retries
-from node.exchange.consumer import Attempt, Received
+from node.exchange import idempotency_store
+from node.exchange.consumer import Received
+from node.exchange.release_fetcher import Attempt
 from node.exchange.spool import Spool
 from node.operator.setup import init_node
 from node.shell.identity import load_identity
@@ -25,13 +26,13 @@ def now_ms() -> int:
 def test_an_answer_that_gives_way_while_it_is_written_leaves_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(retries, "RETAINED_BYTES_MAX", 8_000_000)
+    monkeypatch.setattr(idempotency_store, "RETAINED_BYTES_MAX", 8_000_000)
     addresses = {"rpc_address": "127.0.0.1:1", "http_listen": "127.0.0.1:2"}
     init_node(tmp_path / "node", department="housing", title="Housing", **addresses)
     identity = load_identity(tmp_path / "node" / "keys")
 
     async def scene() -> None:
-        kept = retries.Retained(tmp_path / "retained", identity, Alarms(), now_ms)
+        kept = idempotency_store.IdempotencyStore(tmp_path / "retained", identity, Alarms(), now_ms)
         spool = Spool(tmp_path, bytes_max=2**30)
 
         async def exchange(name: bytes) -> None:
@@ -42,7 +43,9 @@ def test_an_answer_that_gives_way_while_it_is_written_leaves_nothing(
             received = Received(
                 name, result, bytes(32), 1, 1, None, bytes(32), 1, bytes(32), bytes(32)
             )
-            entry = retries.Retainable("app", bytes(32), now_ms() + 60_000, attempt(name))
+            entry = idempotency_store.IdempotencyEntry(
+                "app", bytes(32), now_ms() + 60_000, attempt(name)
+            )
             await kept.begin(name, entry)
             await kept.finish(name, entry, received)
             received.close()
@@ -62,13 +65,15 @@ def test_a_small_answer_of_several_chunks_is_kept_whole(tmp_path: Path) -> None:
     identity = load_identity(tmp_path / "node" / "keys")
 
     async def scene() -> None:
-        kept = retries.Retained(tmp_path / "retained", identity, Alarms(), now_ms)
+        kept = idempotency_store.IdempotencyStore(tmp_path / "retained", identity, Alarms(), now_ms)
         name, chunks = bytes(32), [b"one", b"two"]
         result = Spool(tmp_path, bytes_max=2**20).begin(owner=("app",))
         for chunk in chunks:
             result.add(chunk)
         result.finish()
-        entry = retries.Retainable("app", bytes(32), now_ms() + 60_000, attempt(name))
+        entry = idempotency_store.IdempotencyEntry(
+            "app", bytes(32), now_ms() + 60_000, attempt(name)
+        )
         received = Received(name, result, bytes(32), 1, 1, None, bytes(32), 1, bytes(32), bytes(32))
         await kept.begin(name, entry)
         await kept.finish(name, entry, received)

@@ -1,4 +1,4 @@
-"""`node.exchange.consumer.Arriving`: an answer that finds no room blocks no other."""
+"""`node.exchange.release_fetcher`: a release that overflows the spool blocks no other."""
 
 from collections.abc import AsyncGenerator
 from math import inf
@@ -9,7 +9,7 @@ import pytest
 
 from ledger.codec import encode
 from ledger.tree import leaf_hash
-from node.exchange.consumer import Arriving
+from node.exchange.release_fetcher import IncomingTransfer
 from node.exchange.spool import ReleaseHead, Spool, SpoolFull
 
 CHUNKS = (b"first", b"second", b"third")
@@ -31,7 +31,7 @@ def test_an_answer_without_room_ends_its_call_at_once(tmp_path: Path) -> None:
     async def scene() -> None:
         spool = Spool(tmp_path, bytes_max=1)
         result = spool.begin(owner=("app", "provider"))
-        arriving, chunks = Arriving(result), call()
+        arriving, chunks = IncomingTransfer(result), call()
         arriving.until_s = inf
         with pytest.raises(SpoolFull):
             await arriving.take(chunks)
