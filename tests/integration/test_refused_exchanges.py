@@ -12,7 +12,6 @@ from contextlib import AsyncExitStack, closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
 
 import msgspec
 import node_loop
@@ -188,7 +187,7 @@ class Bench:
             fields=None if row.fields is None else list(row.fields),
         )
         token = Token("tester", "app", "", 0)
-        verdict = await exchange(self.consumer, token, wanted, AsyncMock(), dry_run=True)
+        verdict = await exchange(self.consumer, token, wanted, dry_run=True)
         assert isinstance(verdict, Verdict)
         assert verdict.allowed == (verdict.code is None)
         return verdict.code
