@@ -20,7 +20,7 @@ from fastapi.routing import APIRoute, iter_route_contexts
 from interface import APP
 
 import cli.main
-import node.__main__
+import node.admin.commands
 from audit.alerts import RULES
 from audit.findings import FINDINGS
 from audit.gaps import GAPS
@@ -112,7 +112,7 @@ def commands() -> dict[str, click.Command]:
                 yield from walk(each, f"{name} {each.name}")
 
     ours = walk(cli.main.main, "concordat")
-    return dict(ours) | dict(walk(node.__main__.main, "concordat-node"))
+    return dict(ours) | dict(walk(node.admin.commands.main, "concordat-node"))
 
 
 def command_line(program: str) -> str:

@@ -18,7 +18,7 @@ from audit.evidence import check_evidence
 from audit.proofs.check import check_proof
 from cli.main import main as concordat
 from ledger.genesis import parse_genesis_file
-from node.__main__ import main as concordat_node
+from node.admin.commands import main as concordat_node
 from node.config import load_config
 from node.exchange.vault import Provided, Requested, Vault
 from node.shell.identity import load_identity

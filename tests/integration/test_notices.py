@@ -26,7 +26,7 @@ from contracts.membership import ChangeSetting
 from contracts.questions import QuestionAnswer, QuestionAsk
 from ledger.codec import Format, encode
 from ledger.types import Identifier
-from node.__main__ import main
+from node.admin.commands import main
 from node.config import MailSection, load_config
 from node.console import notices, open_grants, questions
 from node.console.notices import ANNOUNCED_FILE, LOOKS_MISSED, Notices

@@ -13,7 +13,7 @@ from ledger.checkpoints import origin
 from ledger.genesis import parse_genesis_file
 from ledger.notes import COSIGNATURE_TYPE, ED25519_TYPE, verifier_key
 from ledger.witnesses import parse_verifier_key
-from node.__main__ import main as tool
+from node.admin.commands import main as tool
 from node.config import load_config
 from node.errors import ConfigInvalid
 from node.http.service import Service

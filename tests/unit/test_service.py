@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 from machine import needs_tool
 
-from node.__main__ import main
+from node.admin.commands import main
 
 UNIT = Path(__file__).resolve().parents[2] / "docker" / "concordat.service"
 

@@ -18,7 +18,7 @@ from demo.cluster import Cluster, DemoFailed, Department, free_ports
 from demo.sources import Postgres, postgres_fits
 
 import cli.main
-import node.__main__
+import node.admin.commands
 from city.store import Store
 from city.town.issuer import make_certificate, named, new_key
 from city.town.members import (
@@ -35,7 +35,7 @@ from city.town.members import (
 )
 from city.town.registers import Person, ago, lines, table, tests_script
 
-PROGRAMS = {"concordat": cli.main.main, "concordat-node": node.__main__.main}
+PROGRAMS = {"concordat": cli.main.main, "concordat-node": node.admin.commands.main}
 
 SETTINGS = (
     *("department-ballots-percent=50", "setting-ballots-percent=50"),

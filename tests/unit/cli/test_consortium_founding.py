@@ -16,7 +16,7 @@ from contracts.state import department_key
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature_message
 from ledger.codec import encode
 from ledger.genesis import GenesisFile, parse_genesis_file
-from node.__main__ import main as concordat_node
+from node.admin.commands import main as concordat_node
 from node.config import load_config
 from node.operator.setup import init_node
 

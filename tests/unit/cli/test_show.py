@@ -12,7 +12,7 @@ from cli import show
 from cli.questions import show_answer
 from cli.show import Failure, console, emit_json, fields, table
 from ledger.errors import Malformed
-from node.__main__ import _say
+from node.admin.commands.common import print_error
 
 
 @pytest.mark.parametrize("name", ["x [/x]", "[conceal]clerk[/conceal]", "[link=http://a]b[/link]"])
@@ -46,7 +46,7 @@ def test_a_text_of_a_file_steers_no_screen_and_adds_no_lines(
 
 
 def test_a_nodes_error_steers_no_screen(capsys: pytest.CaptureFixture[str]) -> None:
-    _say(Malformed("genesis", "unknown `\x1b[2J`"), "Ask again.")
+    print_error(Malformed("genesis", "unknown `\x1b[2J`"), "Ask again.")
     said = "error: genesis: unknown `\\x1b[2J`\n  what to do: Ask again.\n"
     assert capsys.readouterr().err == said
 

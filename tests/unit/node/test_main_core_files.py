@@ -5,7 +5,7 @@ import resource
 import pytest
 from click.testing import CliRunner
 
-from node.__main__ import main
+from node.admin.commands import main
 
 
 def test_no_command_of_a_node_leaves_a_core_file(monkeypatch: pytest.MonkeyPatch) -> None:

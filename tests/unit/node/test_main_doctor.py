@@ -15,7 +15,7 @@ from demo.cluster import Cluster, DemoFailed, program, run
 from founding import found_here
 
 from consensus.messages import PROTOCOL_VERSION
-from node.__main__ import main
+from node.admin.commands import main
 from node.config import load_config
 from node.operator.checks import HealthCheck, local_checks
 from node.operator.doctor import _apps, report
@@ -295,7 +295,7 @@ def test_a_folder_that_the_user_may_not_enter_has_no_configuration(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """As in `sudo -u concordat concordat-node check` from /root."""
-    monkeypatch.setattr("node.__main__.INSTALLED", tmp_path / "node.toml")
+    monkeypatch.setattr("node.admin.commands.common.INSTALLED", tmp_path / "node.toml")
     look = os.stat
 
     def stat(path: Any, **options: Any) -> os.stat_result:

@@ -6,7 +6,7 @@ from click.testing import CliRunner
 from demo.cluster import Cluster
 from founding import found_here, recovery_of
 
-from node.__main__ import main
+from node.admin.commands import main
 from node.console.people import People
 from node.exchange.vault import Vault
 from node.shell.identity import load_identity

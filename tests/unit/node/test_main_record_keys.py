@@ -12,7 +12,8 @@ from contracts.consortium import KeyState
 from contracts.state import record_key_key
 from ledger import store_keys
 from ledger.codec import encode
-from node.__main__ import explained, main
+from node.admin.commands import main
+from node.admin.commands.common import explained
 from node.config import load_config
 from node.http.consortium_models import KeyRecoveryWanted
 from node.operator.setup import enrol_without_node, make_guest

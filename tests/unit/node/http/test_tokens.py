@@ -15,7 +15,7 @@ from click.testing import CliRunner
 from machine import needs_root
 from structlog.testing import capture_logs
 
-from node.__main__ import main
+from node.admin.commands import main
 from node.errors import ConfigInvalid
 from node.http import openings
 from node.http.problems import Problem

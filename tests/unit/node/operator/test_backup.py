@@ -20,7 +20,7 @@ from faults.load import wait_for
 from founding import founded, recovery_of
 from machine import needs_root, needs_tool
 
-from node.__main__ import main
+from node.admin.commands import main
 from node.config import load_config
 from node.errors import BackupCutOff, BackupDamaged
 from node.exchange.vault import Provided, Vault

@@ -20,7 +20,7 @@ from contracts.machine import parse_tip
 from ledger import store_keys
 from ledger.errors import SignedAnother
 from ledger.genesis import parse_enrolment_file, parse_genesis_file
-from node.__main__ import main
+from node.admin.commands import main
 from node.config import load_config
 from node.errors import ConfigInvalid
 from node.operator import continuing

@@ -16,7 +16,7 @@ from machine import needs_root
 from cli.main import consortium
 from contracts.consortium import genesis_state
 from ledger.genesis import EnrolledDepartment, parse_genesis_file
-from node.__main__ import main
+from node.admin.commands import main
 from node.config import load_config
 from node.errors import (
     ConfigInvalid,

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from node.__main__ import main
+from node.admin.commands import main
 
 GOOD = {"--department": "housing", "--title": "Housing Bureau", "--rpc-address": "a.example:7400"}
 

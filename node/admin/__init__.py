@@ -1,0 +1,1 @@
+"""Administration commands that an operator runs on the node's machine."""

@@ -1,0 +1,55 @@
+"""`concordat-node`: the operator's command-line tool, with one module per command group.
+
+The server, its databases and its web framework take most of a second to import, so commands import
+them only when they need them.
+
+Exit codes: 0 for success, 1 for a failure (the message says what to do), 2 for a usage error.
+"""
+
+import os
+import resource
+import sys
+
+import click
+
+from node.admin.commands import (
+    backup,
+    diagnostics,
+    enrolment,
+    keys,
+    pseudonyms,
+    recovery,
+    server,
+    tokens,
+)
+
+COMMANDS = (
+    enrolment.init,
+    enrolment.enrol,
+    enrolment.host,
+    diagnostics.doctor,
+    diagnostics.check,
+    server.run,
+    server.maintenance,
+    server.dev,
+    tokens.token,
+    pseudonyms.person,
+    keys.key,
+    keys.record_key,
+    recovery.replace_identity,
+    recovery.continue_,
+    backup.backup,
+    backup.restore,
+    backup.restore_vault,
+)
+
+
+@click.group(commands=COMMANDS)
+@click.version_option(package_name="concordat-ledger")
+def main() -> None:
+    """Set up and run this department's Concordat node."""
+    if not __debug__:
+        click.echo("error: python -O strips the checks that a node relies on", err=True)
+        sys.exit(1)
+    os.umask(0o077)  # also for what libraries write
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # memory has keys and people's data
