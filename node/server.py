@@ -7,10 +7,8 @@ import signal
 import socket
 import tempfile
 from collections.abc import AsyncIterator, Callable
-from dataclasses import replace
 from functools import partial
 from itertools import chain
-from typing import Any
 
 import structlog
 
@@ -34,7 +32,7 @@ from node.exchange.tagging import TAG_KEY
 from node.exchange.vault import open_vault
 from node.http.certificate import AppCertificate
 from node.http.server import AppServer
-from node.http.service import Service
+from node.http.service import Service, SharedServices
 from node.http.tokens import Tokens
 from node.operator import maintenance
 from node.operator.health import HEALTH, Health
@@ -46,7 +44,7 @@ from node.shell.announcing import announce
 from node.shell.continued import serve_continuation, watch_continuation
 from node.shell.fetching import BLOCKS, Fetching
 from node.shell.files import private_folder
-from node.shell.identity import Author, Identity, load_identity
+from node.shell.identity import Author, load_identity
 from node.shell.joining import NOBODY, States, find_giver, open_store_unless
 from node.shell.runtime import CONTINUATION, Node
 from node.shell.store.leveldb import LevelStore
@@ -248,29 +246,31 @@ def _settle_memory() -> None:
 
 
 def _assemble(node: Node, config: Config) -> Service:
-    service = Service(
+    shared = SharedServices(
         node=node,
         health=Health(node),
         witnessed=Witnessed(node, config.witnesses),
         tallies=Tallies(node) if config.console.enabled else None,
-        **_parts(node, config, node.identity),
     )
-    guests = []
-    for name in config.guests:
-        own = load_guest(config, name)
-        parts = _parts(node, own, load_identity(own.path(own.node.keys)))
-        guests.append(replace(service, folder=own, **parts))
-    return replace(service, guests=tuple(guests))
+    service = _assemble_department(shared, guest_config=None)
+    service.guests = tuple(
+        _assemble_department(shared, guest_config=load_guest(config, name))
+        for name in config.guests
+    )
+    return service
 
 
-def _parts(node: Node, config: Config, identity: Identity) -> dict[str, Any]:
-    """Make the parts of a `Service` that belong to one department. config: that of its folder."""
+def _assemble_department(shared: SharedServices, *, guest_config: Config | None) -> Service:
+    """Build the components of a hosted department, or of the node's own if there is no config."""
+    node = shared.node
+    config = guest_config or node.config
+    keys = config.path(config.node.keys)
+    identity = node.identity if guest_config is None else load_identity(keys)
     tokens = Tokens(config.base / config.node.tokens)
     tokens.all()  # reports a faulty file now
     sources = load_sources(config.sources, config.base, file=config.file)
     folder = config.path(config.node.spool)
     private_folder(folder)
-    keys = config.path(config.node.keys)
     vault = open_vault(folder / "vault", identity, keys=keys, alarms=node.alarms)
     journal = Journal(folder / "bulk", node.alarms)
 
@@ -292,25 +292,26 @@ def _parts(node: Node, config: Config, identity: Identity) -> dict[str, Any]:
     provider = Provider(
         node=node, author=author, sources=sources, vault=vault, spool=spool(), indexing=indexing
     )
-    return {
-        "author": author,
-        "tokens": tokens,
-        "sources": sources,
-        "vault": vault,
-        "provider": provider,
-        "consumer": consumer,
-        "retries": Retries(node, consumer, retained),
-        "journal": journal,
-        "bulk_receipts": Bulk(
+    return Service(
+        shared=shared,
+        folder=guest_config,
+        author=author,
+        tokens=tokens,
+        sources=sources,
+        vault=vault,
+        provider=provider,
+        consumer=consumer,
+        retries=Retries(node, consumer, retained),
+        journal=journal,
+        bulk_receipts=Bulk(
             node=node, author=bulk_author, journal=journal, side="r", tag_keys=provider.tag_keys
         ),
-        "bulk_acknowledgements": Bulk(node=node, author=bulk_author, journal=journal, side="a"),
-        "approver": Approver(node=node, author=author),
-        "indexing": indexing,
-        "portals": Portals(node=node, author=author),
-        "asking": PersonsQuestions(node=node, author=author, vault=vault, showing=provider.showing),
-        "signed_in": set(),
-    }
+        bulk_acknowledgements=Bulk(node=node, author=bulk_author, journal=journal, side="a"),
+        approver=Approver(node=node, author=author),
+        indexing=indexing,
+        portals=Portals(node=node, author=author),
+        asking=PersonsQuestions(node=node, author=author, vault=vault, showing=provider.showing),
+    )
 
 
 def listen(address: str) -> socket.socket:

@@ -166,7 +166,7 @@ def find_alerts(service: Service, view: StateView) -> list[Alert]:
 
     In a large city this takes seconds. Then it is found anew only from time to time.
     """
-    return service.alerts.get(lambda: _found(service, view))
+    return service.shared.alerts.get(lambda: _found(service, view))
 
 
 def _found(service: Service, view: StateView) -> list[Alert]:

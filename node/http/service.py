@@ -24,21 +24,38 @@ from node.shell.tallying import Rested, Tallies
 from node.shell.witnessed import Witnessed
 
 
-@dataclass(slots=True)
-class Service:
-    """The parts of a node that serve one department, joined in `node.server`.
+@dataclass(slots=True, kw_only=True)
+class SharedServices:
+    """The components that all departments on one node share.
 
-    The departments that a node hosts share its `node`, `health`, `witnessed`, `tallies`
-    and `reloading`. All else is their own.
-    guests: the departments that the node hosts; none for a guest. folder: the configuration in a
-    guest's folder, as it was loaded last; None for the department that runs the node. reloading:
-    held while the node reloads its files. tallies: None if the node does not count. signed_in: who
-    signed in to the pages, by pseudonym, and in which role. `node.operator.noting` takes them out.
-    alerts: what stood out when somebody looked last.
+    Attributes:
+        tallies: Usage statistics, or None if the console is disabled.
+        reloading: Held while the node reloads its configuration.
+        alerts: Cache of the anomalies found in the usage statistics.
     """
 
     node: Node
     health: Health
+    witnessed: Witnessed
+    tallies: Tallies | None
+    reloading: asyncio.Lock = field(default_factory=asyncio.Lock)
+    alerts: Rested[list[Alert]] = field(default_factory=Rested)
+
+
+@dataclass(slots=True, kw_only=True)
+class Service:
+    """The components that serve one department, assembled in `node.server`.
+
+    Attributes:
+        shared: The components of the whole node.
+        folder: A hosted department's configuration as last loaded. None for the department that
+            runs the node.
+        guests: The hosted departments. Empty for a department that is itself hosted.
+        signed_in: Console sign-ins as (pseudonym, role), until they are logged on the ledger.
+    """
+
+    shared: SharedServices
+    folder: Config | None
     author: Author
     tokens: Tokens
     sources: Sources
@@ -53,13 +70,28 @@ class Service:
     indexing: Indexing
     portals: Portals
     asking: PersonsQuestions
-    witnessed: Witnessed
-    tallies: Tallies | None = None
-    reloading: asyncio.Lock = field(default_factory=asyncio.Lock)
     guests: tuple["Service", ...] = ()
-    folder: Config | None = None
     signed_in: set[tuple[str, str]] = field(default_factory=set)
-    alerts: Rested[list[Alert]] = field(default_factory=Rested)
+
+    @property
+    def node(self) -> Node:
+        """The node that serves this department."""
+        return self.shared.node
+
+    @property
+    def health(self) -> Health:
+        """The node's health checks."""
+        return self.shared.health
+
+    @property
+    def witnessed(self) -> Witnessed:
+        """The node's client for external witnesses."""
+        return self.shared.witnessed
+
+    @property
+    def tallies(self) -> Tallies | None:
+        """The node's usage statistics, or None if the console is disabled."""
+        return self.shared.tallies
 
     @property
     def departments(self) -> tuple["Service", ...]:
@@ -90,5 +122,5 @@ class Service:
 
     async def reloaded_sources(self) -> Sources:
         """Return the sources once a reload under way has ended: a steward has just edited them."""
-        async with self.reloading:
+        async with self.shared.reloading:
             return self.sources

@@ -131,7 +131,7 @@ class _Reloading:
     async def _try(self, work: Callable[[], Awaitable[None]], about: str) -> None:
         """Do one task at a time. A failure is an alarm until the same task succeeds."""
         alarms = self._service.node.alarms
-        async with self._service.reloading:
+        async with self._service.shared.reloading:
             try:
                 await work()
             except (NodeError, OSError) as error:

@@ -1,6 +1,5 @@
 """A node counts who reads data once somebody asks. Without tallies it says so."""
 
-from dataclasses import replace
 from pathlib import Path
 
 import httpx2
@@ -24,7 +23,8 @@ def test_apps_and_people_learn_that_nothing_is_counted(tmp_path: Path, counts: b
     async def ask() -> None:
         async with running(load_config(folder / "node.toml")) as service:
             tallies = TallyReader(tmp_path / "none") if counts else None
-            app = make_app(replace(service, tallies=tallies))  # type: ignore[arg-type]
+            service.shared.tallies = tallies  # type: ignore[assignment]
+            app = make_app(service)
             transport = httpx2.ASGITransport(app)
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 token = {"Authorization": f"Bearer {secret}"}
