@@ -33,6 +33,10 @@ markdown_extensions:
 
 nav:
   - Home: index.md
+  - Concepts:
+      - From dataset to audit: concepts/from-dataset-to-audit.md
+      - Consensus and trust: concepts/consensus-and-trust.md
+      - Glossary: concepts/glossary.md
   - Guides:
       - The example city: guides/example-city.md
       - Building an application: guides/building-an-application.md
