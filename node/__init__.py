@@ -10,5 +10,5 @@
 | `console/`  | web pages for officials and citizens                        |
 | `operator/` | the operator's commands                                     |
 
-`server.py` joins them.
+`server/` joins them.
 """

@@ -31,8 +31,8 @@ from ledger.records import HEADER_BYTES_MAX, RecordLeaf, record_of_leaf
 from ledger.store_keys import find_header, place_of, read_document, read_leaf
 from node.replica.chain import REQUESTING
 from node.replica.ports import Rejected
+from node.runtime.node import Node, Unknown
 from node.shell.identity import Author, Draft
-from node.shell.runtime import Node, Unknown
 
 _AMEND: Decoder[GrantAmend] = Decoder(GrantAmend, what="amendment", bytes_max=HEADER_BYTES_MAX)
 

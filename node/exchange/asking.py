@@ -35,8 +35,8 @@ from node.exchange.showing import Showing
 from node.exchange.signing_in import Looks, SignedIn, SignInRefused, signed_in
 from node.exchange.vault import Vault
 from node.peers.rpc import Part, PeerUnavailable, RpcError, method_at, whole
+from node.runtime.node import Node
 from node.shell.identity import Author
-from node.shell.runtime import Node
 from node.shell.threads import in_thread
 
 ASK = "persons-question"

@@ -18,7 +18,7 @@ from node.exchange.preparing import Denied
 from node.exchange.release_gate import PendingRevocations
 from node.exchange.vault import Vault
 from node.peers.rpc import RpcError
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 REQUEST_AGE_MS_MAX = 300_000
 """Maximum difference between a request's timestamp and this node's clock."""

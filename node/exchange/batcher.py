@@ -32,8 +32,8 @@ from ledger.records import Record
 from node.errors import Unavailable
 from node.exchange.vault import Begun
 from node.replica import ports
+from node.runtime.node import Node, Unknown
 from node.shell.identity import Author, Draft
-from node.shell.runtime import Node, Unknown
 
 DISK_UNAVAILABLE = "the node cannot write to its disk; its operator sees why in its alarms"
 """The text for other nodes and apps. Path and cause stay in this node's alarms."""

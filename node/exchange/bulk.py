@@ -53,8 +53,8 @@ from node.exchange.journal import Journal
 from node.exchange.tagging import TagKeys
 from node.peers.rpc import RpcError
 from node.replica import ports
+from node.runtime.node import Node, Unknown
 from node.shell.identity import Author, Draft
-from node.shell.runtime import Node, Unknown
 from node.shell.threads import in_thread
 
 CODES: dict[str, Explanation] = {

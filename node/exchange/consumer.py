@@ -40,8 +40,8 @@ from node.exchange.spool import (
     SpoolFull,
 )
 from node.exchange.vault import NoData, Requested, Vault
+from node.runtime.node import Node
 from node.shell.identity import Author
-from node.shell.runtime import Node
 
 TRACELESS = ("busy", "no-leader", "source-unavailable")
 """Answers of a provider that serves nobody now. It counts them on the ledger, by grant. The

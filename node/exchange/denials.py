@@ -12,8 +12,8 @@ from ledger.codec import encode
 from node.exchange.batcher import Batcher
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.task_set import TaskSet
+from node.runtime.node import Node
 from node.shell.identity import Author
-from node.shell.runtime import Node
 
 DENIAL_DELAY_S = 0.2
 """How long equal denials are aggregated before they are submitted."""

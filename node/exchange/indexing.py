@@ -59,10 +59,10 @@ from node.exchange.vault import Provided, Vault
 from node.peers.rpc import OneQuestion, Part, PeerUnavailable, RpcError, method_at, whole
 from node.replica import ports
 from node.replica.ports import Alarm
+from node.runtime.node import Node
 from node.shell.files import private_folder, write_whole
 from node.shell.identity import Author, Draft
 from node.shell.proving import CertifiedSnapshot, NotCertified, prover_of
-from node.shell.runtime import Node
 from node.shell.store.leveldb import SideStore, StateView
 from node.shell.threads import in_thread
 from node.system.periodic import run_periodically

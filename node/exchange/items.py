@@ -32,7 +32,7 @@ from ledger.store_keys import Place, find_record, read_leaf
 from ledger.types import LeafIndex
 from node.exchange.vault import Unfinished
 from node.replica import ports
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 LINES_REMEMBERED_MAX = 8
 """Limit of the records whose lines `Lines` caches, for exchanges that ask about them together."""

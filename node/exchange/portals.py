@@ -22,8 +22,8 @@ from ledger.store_keys import LIST_ITEM, place_of, state_key
 from node.exchange.batcher import TIMEOUT_S
 from node.exchange.showing import DESCRIPTION
 from node.replica import ports
+from node.runtime.node import Node
 from node.shell.identity import Author, Draft
-from node.shell.runtime import Node
 from node.system.periodic import run_periodically
 
 LOOK_S = 10.0

@@ -77,7 +77,7 @@ from node.exchange.vault import (
     Vault,
 )
 from node.peers.rpc import RpcError
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 SHORT_MAX = 16
 """Limit of the people whom a short query names. A thousand take a thread for seconds."""

@@ -47,8 +47,8 @@ from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
 from node.exchange.voids import VoidRecorder
 from node.peers.rpc import Part, RpcError
+from node.runtime.node import Node
 from node.shell.identity import Author
-from node.shell.runtime import Node
 
 
 class Provider:

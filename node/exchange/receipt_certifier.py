@@ -19,8 +19,8 @@ from node.exchange.reservations import Reservations
 from node.exchange.vault import Vault
 from node.peers.rpc import RpcError
 from node.replica import ports
+from node.runtime.node import Node, Unknown
 from node.shell.identity import Author
-from node.shell.runtime import Node, Unknown
 
 DELAY_PER_EXCHANGE_S = 0.001
 """Batching delay for each additional exchange in flight."""

@@ -30,7 +30,7 @@ from node.exchange.spool import (
     rows_fault,
 )
 from node.exchange.tagging import CheckedTags
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 
 class ReceiptVerifier:

@@ -4,7 +4,7 @@ import time
 
 from contracts.consortium import setting
 from node.exchange.release_gate import GateContext, ReleaseGate
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 _CLOCK_ID = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """A monotonic clock that, where available, keeps running while the machine is suspended."""

@@ -24,8 +24,8 @@ from node.exchange.spool import (
     fits,
 )
 from node.peers.rpc import PeerUnavailable, RpcError, method_at
+from node.runtime.node import Node
 from node.shell.identity import Author
-from node.shell.runtime import Node
 
 RESUMPTIONS_MAX = 20
 """Limit of the attempts to continue one broken release."""

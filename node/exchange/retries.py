@@ -25,7 +25,7 @@ from node.exchange.idempotency_store import RETAINED_MS, IdempotencyEntry, Idemp
 from node.exchange.items import is_void
 from node.exchange.release_fetcher import Attempt
 from node.replica.errors import StoreCorrupt
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 log = structlog.get_logger("concordat.exchange")
 

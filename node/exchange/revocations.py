@@ -10,8 +10,8 @@ from node.exchange.release_gate import PendingRevocations
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
 from node.replica import ports
+from node.runtime.node import Node, Unknown
 from node.shell.identity import Author
-from node.shell.runtime import Node, Unknown
 
 RETRY_S = 1.0
 """Delay before a record is resubmitted after a transient rejection."""

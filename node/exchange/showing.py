@@ -38,7 +38,7 @@ from node.exchange.sources.port import Column, Row, Source, SourceUnavailable
 from node.exchange.tagging import TagKeys
 from node.exchange.vault import Provided, Requested, Vault
 from node.peers.rpc import Part, RpcError
-from node.shell.runtime import Node
+from node.runtime.node import Node
 from node.shell.threads import in_thread
 
 DESCRIPTION = Description(

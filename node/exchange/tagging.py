@@ -31,8 +31,8 @@ from node.exchange.batcher import ACTOR, DISK_UNAVAILABLE, TIMEOUT_S
 from node.exchange.vault import TagKey, Vault
 from node.peers.rpc import Part, PeerUnavailable, RpcError, first_chunk, method_at
 from node.replica import ports
+from node.runtime.node import Node, Unknown
 from node.shell.identity import Author, Draft
-from node.shell.runtime import Node, Unknown
 
 TAG_KEY = "tag-key"
 """The RPC between the nodes of one department."""

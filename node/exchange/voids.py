@@ -16,8 +16,8 @@ from node.exchange.items import judged
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Unfinished, Vault
 from node.replica import ports
+from node.runtime.node import Node
 from node.shell.identity import VALID_MS, Author
-from node.shell.runtime import Node
 
 RETRY_S = 1.0
 """Delay before a void is resubmitted, or the ledger is searched again during recovery."""

@@ -3,7 +3,7 @@
 import re
 
 from node.http.problems import Problem, blocks_missing
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 ALWAYS_SERVED = ("/healthz", "/readyz", "/v1/status", "/v1/metrics", "/v1/openapi.json")
 """Routes that a node still serves when it is out of service."""

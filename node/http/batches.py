@@ -17,7 +17,7 @@ from node.http.service import Service
 from node.http.tokens import holder
 from node.http.writing import STOPPING, WaitQuery
 from node.replica import ports
-from node.shell.runtime import Unknown
+from node.runtime.node import Unknown
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 

@@ -14,7 +14,7 @@ from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 from node.config import trusted_networks
 from node.http.admission import STREAM_PATHS
 from node.http.problems import SAFE_HEADERS, Problem
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 log = structlog.get_logger("concordat")
 

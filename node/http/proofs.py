@@ -21,8 +21,8 @@ from node.http.reading import snapshot_of
 from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.transparency import certified
+from node.runtime.node import Node
 from node.shell.proving import CertifiedSnapshot, NotCertified, prover_of
-from node.shell.runtime import Node
 
 router = APIRouter(tags=["proofs"], route_class=StrictRoute)
 

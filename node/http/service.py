@@ -18,8 +18,8 @@ from node.exchange.sources.port import Sources
 from node.exchange.vault import Vault
 from node.http.tokens import Tokens
 from node.operator.health import Health
+from node.runtime.node import Node
 from node.shell.identity import Author
-from node.shell.runtime import Node
 from node.shell.tallying import Rested, Tallies
 from node.shell.witnessed import Witnessed
 

@@ -32,7 +32,7 @@ from node.http.routing import StrictRoute
 from node.http.service import Service
 from node.http.tokens import Token
 from node.replica.ports import StoreReader
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 router = APIRouter(tags=["events"], route_class=StrictRoute)
 

@@ -24,8 +24,8 @@ from node.http.problems import Problem
 from node.http.service import Service
 from node.http.tokens import Token, holder
 from node.replica import ports
+from node.runtime.node import Unknown, Wait
 from node.shell.identity import Draft, KeyReused
-from node.shell.runtime import Unknown, Wait
 
 WaitQuery = Annotated[
     Literal["certified", "committed"],

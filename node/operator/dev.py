@@ -41,7 +41,8 @@ from node.http.tokens import PREFIX, ROLES
 from node.operator.reloading import reloading
 from node.operator.setup import init_node
 from node.replica import ports
-from node.server import listen, running
+from node.server.main import listen
+from node.server.wiring import running
 from node.shell.files import write_whole
 from node.shell.identity import Draft, load_identity
 

@@ -35,7 +35,7 @@ from node.peers.routes import OTHER_KEY
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
 from node.replica.standing import Standing
-from node.shell.runtime import Node
+from node.runtime.node import Node
 from node.shell.watching import LATEST_S
 from node.system.periodic import run_periodically
 

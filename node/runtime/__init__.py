@@ -1,6 +1,6 @@
 """Runs the deterministic replica on an event loop, with a real store, network and clock.
 
-Start with `Node`, the facade that the rest of the server uses. It is composed of:
+Start with `node`, whose class `Node` is the facade for the rest of the server. Its parts are:
 
 - `driver`: feeds inputs to the replica, one step per loop iteration, and handles fatal errors.
 - `ticker`: converts elapsed time into Raft ticks.

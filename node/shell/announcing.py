@@ -10,8 +10,8 @@ from contracts.keys import NodeMove
 from contracts.state import View
 from node.config import Config
 from node.replica.ports import Rejected
+from node.runtime.node import Node
 from node.shell.identity import Author, Draft
-from node.shell.runtime import Node
 
 TIMEOUT_S = 30.0
 PAUSE_S, PAUSE_MAX_S = 10.0, 3_600.0

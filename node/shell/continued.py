@@ -19,8 +19,8 @@ from node.peers import RpcError
 from node.peers.rpc import PeerUnavailable, RpcHandler, whole
 from node.replica.errors import NodeError
 from node.replica.standing import Standing
+from node.runtime.node import CONTINUATION, Node
 from node.shell.files import write_whole
-from node.shell.runtime import CONTINUATION, Node
 from node.system.periodic import DONE, run_periodically
 
 FILE = "continuation.json"

@@ -21,8 +21,8 @@ from node.config import Config
 from node.errors import Unavailable
 from node.peers import PeerUnavailable, RpcError
 from node.replica.messages import PEER_MESSAGE, BlocksWanted, CertifiedBlocks
+from node.runtime.node import Node
 from node.shell.files import write_whole
-from node.shell.runtime import Node
 from node.system.periodic import run_periodically
 
 BLOCKS = "blocks"

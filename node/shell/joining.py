@@ -40,9 +40,9 @@ from node.replica.joining import (
     check_offer,
     clear,
 )
+from node.runtime.node import Node
 from node.shell.fetching import addresses_outside
 from node.shell.identity import load_genesis, load_identity
-from node.shell.runtime import Node
 from node.shell.store.leveldb import LevelStore, Snapshot, open_node_store
 from node.shell.threads import in_thread
 from node.system.periodic import run_periodically

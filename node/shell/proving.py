@@ -9,7 +9,7 @@ from contracts.machine import parse_tip
 from ledger.checkpoints import Certificate
 from ledger.store_keys import TIP_MARK
 from node.replica.ports import StoreReader
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 CERTIFIED_TRIES = 200
 CERTIFIED_PAUSE_S = 0.01

@@ -74,8 +74,8 @@ from ledger.store_keys import (
 from ledger.types import LeafIndex
 from node.errors import NotCounted, Unavailable
 from node.replica.ports import StoreReader
+from node.runtime.node import Node
 from node.shell.files import remedy_of
-from node.shell.runtime import Node
 from node.shell.store.leveldb import LevelStore, StateView
 from node.shell.threads import in_thread
 

@@ -26,7 +26,7 @@ from ledger.witnesses import (
     is_valid_cosignature,
     parse_cosignatures,
 )
-from node.shell.runtime import Node
+from node.runtime.node import Node
 from node.shell.store.leveldb import stored_nodes
 from node.system.periodic import run_periodically
 

@@ -33,7 +33,7 @@ from node.exchange.consumer import Wanted
 from node.exchange.errors import ExchangeRefused
 from node.http.service import Service
 from node.operator.dev import _put
-from node.server import running
+from node.server.wiring import running
 
 PROVIDER, APPROVER, CONSUMER = NAMES[:3]
 ROWS, ROW_BYTES = 3_000, 8_192

@@ -21,8 +21,8 @@ from node.exchange.consumer import Wanted
 from node.http.service import Service
 from node.operator.dev import YEAR_MS, _found, _put, _sample
 from node.replica.ports import Accepted, Rejected
-from node.server import running
-from node.shell.runtime import Node, Unknown
+from node.runtime.node import Node, Unknown
+from node.server.wiring import running
 
 POLICY = """
 @id("a-few-rows")

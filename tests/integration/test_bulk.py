@@ -30,8 +30,8 @@ from node.http.bulk import MALFORMED_MAX, MSGPACK, NDJSON, PART_ENTRIES
 from node.http.service import Service
 from node.operator.dev import YEAR_MS, _found, _put, _sample
 from node.replica import ports
-from node.server import running
-from node.shell.runtime import Unknown
+from node.runtime.node import Unknown
+from node.server.wiring import running
 
 COUNT = 2 * BATCH_ITEMS + 7
 SMALL = 100

@@ -17,7 +17,7 @@ from node.peers.routes import OTHER_KEY
 from node.replica import ports
 from node.replica.messages import BlocksWanted
 from node.replica.standing import Standing
-from node.server import running
+from node.server.wiring import running
 from node.shell import fetching
 from node.shell.identity import Draft
 

@@ -49,9 +49,9 @@ from node.operator.dev import _found, _put, _sample
 from node.peers.frames import Request
 from node.peers.rpc import Part, RpcError, RpcServer
 from node.replica.ports import Rejected
-from node.server import running
+from node.runtime.node import Unknown
+from node.server.wiring import running
 from node.shell.identity import Draft
-from node.shell.runtime import Unknown
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ROWS = 9_000

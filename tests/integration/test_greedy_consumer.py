@@ -22,7 +22,7 @@ from node.exchange.preparing import SHORT_MAX
 from node.exchange.source_pool import THREADS_MAX
 from node.http.service import Service
 from node.operator.dev import _found, _put, _sample
-from node.server import running
+from node.server.wiring import running
 
 LONG_LIST = {"id_number": {"in": [f"SYN-{number:04}" for number in range(SHORT_MAX + 1)]}}
 

@@ -27,7 +27,7 @@ from node.exchange.indexing import Indexing
 from node.exchange.vault import Provided
 from node.http.service import Service
 from node.peers.rpc import Part, PeerUnavailable, RpcError
-from node.server import running
+from node.server.wiring import running
 
 ADA, EVE = "SYN-0001", "SYN-0002"
 EVERY_SECOND = (Setting("index-every-ms", 1_000),)

@@ -16,7 +16,8 @@ from node.config import Config, load_config
 from node.http.server import AppServer
 from node.http.service import Service
 from node.http.tokens import Role, Tokens
-from node.server import listen, running
+from node.server.main import listen
+from node.server.wiring import running
 from node.shell import joining
 
 DAY_MS = 86_400_000
@@ -82,13 +83,13 @@ def test_a_node_serves_with_a_copied_state_and_says_what_is_still_to_come(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(joining, "LEAVES_MIN", 10)
-    monkeypatch.setattr("node.shell.runtime.WHOLE_S", 0.05)
+    monkeypatch.setattr("node.runtime.node.WHOLE_S", 0.05)
 
     async def write_nothing(*_: object) -> None:
         """Write no record of the node's own, which could follow the test's last one."""
 
-    monkeypatch.setattr("node.server.announce", write_nothing)
-    monkeypatch.setattr("node.server.Noting.run", write_nothing)
+    monkeypatch.setattr("node.server.wiring.announce", write_nothing)
+    monkeypatch.setattr("node.server.wiring.Noting.run", write_nothing)
     node_loop.run(_join(tmp_path))
 
 

@@ -7,7 +7,7 @@ import node_loop
 from test_retries import found
 
 from node.config import load_config
-from node.server import running
+from node.server.wiring import running
 from node.shell.fetching import MEMBERS_FILE, Fetching, addresses_outside
 
 

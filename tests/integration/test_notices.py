@@ -37,7 +37,7 @@ from node.exchange.asking import TOPIC
 from node.http.reading import snapshot_of
 from node.http.service import Service
 from node.replica.ports import Accepted
-from node.server import running
+from node.server.wiring import running
 from node.shell import mailing
 from node.shell.identity import Draft
 

@@ -19,7 +19,7 @@ from contracts.grants import grant
 from node.config import load_config
 from node.exchange.consumer import Wanted
 from node.operator.dev import _found, _sample
-from node.server import running
+from node.server.wiring import running
 
 pytestmark = pytest.mark.slow
 

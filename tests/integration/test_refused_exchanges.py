@@ -45,7 +45,7 @@ from node.http.models import ExchangeWanted, Verdict
 from node.http.service import Service
 from node.http.tokens import Token
 from node.operator.dev import YEAR_MS, _found, _put, _sample
-from node.server import running
+from node.server.wiring import running
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ONE = {"id_number": "SYN-0001"}

@@ -21,9 +21,9 @@ from node.http.tokens import Token
 from node.http.writing import WriteOptions, write
 from node.operator.setup import init_node
 from node.replica import ports
-from node.server import running
+from node.runtime.node import Unknown
+from node.server.wiring import running
 from node.shell.identity import Author, Draft, load_identity
-from node.shell.runtime import Unknown
 
 pytestmark = pytest.mark.slow
 

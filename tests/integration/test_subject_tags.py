@@ -26,7 +26,7 @@ from node.exchange.vault import Provided, Requested, Tagged, TagKey
 from node.http.service import Service
 from node.operator.dev import _put
 from node.peers.rpc import RpcError
-from node.server import running
+from node.server.wiring import running
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,7 @@ from node.errors import ConfigInvalid
 from node.http.service import Service
 from node.http.transparency import log_checkpoint
 from node.http.writing import WriteOptions, write
-from node.server import running
+from node.server.wiring import running
 from node.shell.identity import load_identity
 
 pytestmark = pytest.mark.slow

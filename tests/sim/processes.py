@@ -50,7 +50,7 @@ class Process:
 
 
 def open_process(world: "World", place: bytes, disk: Disk) -> Process:
-    """Open a replica on its disk, as `node.shell.runtime` does. Raises NodeError or LogBroken."""
+    """Open a replica on its disk, as `node.runtime` does. Raises NodeError or LogBroken."""
     node = place[:32]
 
     class _Clock:

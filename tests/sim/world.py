@@ -234,7 +234,7 @@ class World:
                 self.wires.connect(place, other)
 
     def key_spent(self, place: bytes, disk: Disk) -> Standing | None:
-        """Return why the key must not be used again, as `node.shell.runtime` does at the start."""
+        """Return why the key must not be used again, as `node.runtime` does at the start."""
         if place in self.spent:
             return self.spent[place]
         signed = disk.values.get(store_keys.SIGNED_MARK)
@@ -610,7 +610,7 @@ def _among(place: bytes, sets: tuple[tuple[bytes, ...], ...]) -> bool:
 
 
 def disk_stalls(world: World, process: Process) -> bool:
-    """Return True if a write takes longer than an election, as in `node.shell.runtime` (R47)."""
+    """Return True if a write takes longer than an election, as in `node.runtime` (R47)."""
     patience_ms = world.options.election_ticks * TICK_MS
     return process.writing is not None and world.now_ms - process.writing_since_ms > patience_ms
 

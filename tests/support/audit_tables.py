@@ -5,7 +5,7 @@ from typing import Any
 
 from audit.questions import Database
 from audit.tables import make_tables
-from node.shell.runtime import Node
+from node.runtime.node import Node
 
 
 def query_ledger(node: Node, sql: str) -> list[tuple[Any, ...]]:

@@ -41,7 +41,7 @@ def run(config_path: Path, log_level: Any) -> None:
     import uvloop
 
     gc.disable()  # nothing of what a start loads is garbage
-    from node.server import serve
+    from node.server.main import serve
 
     gc.enable()
     logs.configure(level=log_level)

@@ -14,16 +14,17 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from founding import founded, with_tls
 
-import node.server
+import node.server.main
 from node.config import Config, load_config
 from node.errors import ConfigInvalid, Unavailable
 from node.http.app import make_app
 from node.operator import health
 from node.peers.tls import own_certificate
-from node.server import running, serve
+from node.runtime.node import Node
+from node.server.main import serve
+from node.server.wiring import running
 from node.shell.identity import mark_spent
 from node.shell.joining import NOBODY
-from node.shell.runtime import Node
 
 
 async def answers(config: Config, *paths: str) -> list[Any]:
@@ -76,7 +77,7 @@ def test_a_signal_counts_also_while_a_node_begins_anew(
         os.kill(os.getpid(), signal.SIGTERM)
         return NOBODY
 
-    monkeypatch.setattr(node.server, "find_giver", begin_anew)
+    monkeypatch.setattr(node.server.main, "find_giver", begin_anew)
 
     async def scene() -> None:
         async with asyncio.timeout(60):

@@ -12,7 +12,7 @@ from node.console.answers import BYTES_MAX, COUNT_MAX, FormAnswers, WrittenPage
 from node.console.frame import Console
 from node.http import admission
 from node.http.app import make_app
-from node.server import running
+from node.server.wiring import running
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from founding import founded
 from node.config import load_config
 from node.console.frame import Console
 from node.console.sessions import COOKIE
-from node.server import running
+from node.server.wiring import running
 
 
 def test_only_the_cookie_with_the_sessions_name_counts(tmp_path: Path) -> None:

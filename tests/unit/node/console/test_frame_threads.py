@@ -16,7 +16,7 @@ from founding import founded
 from node.config import load_config
 from node.console import frame
 from node.console.visit import EVERYBODY, Shown, Visit, WebPage
-from node.server import running
+from node.server.wiring import running
 
 
 class Counting:

@@ -18,7 +18,7 @@ from node.console import publishing
 from node.http.catalog import publish_dataset
 from node.http.models import DatasetWanted, OfferWritten
 from node.http.problems import Problem
-from node.server import running
+from node.server.wiring import running
 
 OFFER = DatasetOffer("spans", "internal", "open", False, (), (b"\x07" * 32,), "elsewhere")
 KNOWN = Dataset(

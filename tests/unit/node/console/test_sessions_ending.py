@@ -12,7 +12,7 @@ from node.config import load_config
 from node.console.openid import is_ours
 from node.console.sessions import CookieSigner, Pauses, Session, SessionContent, Sessions
 from node.http.tokens import Tokens
-from node.server import running
+from node.server.wiring import running
 
 
 def test_a_session_ends_with_sign_out_and_with_its_token(tmp_path: Path) -> None:

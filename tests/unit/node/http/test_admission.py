@@ -20,7 +20,7 @@ from node.http.admission import LARGE_BODY_BYTES, ConcurrencyLimiter
 from node.http.app import make_app
 from node.http.problems import Problem
 from node.http.tokens import Tokens
-from node.server import running
+from node.server.wiring import running
 
 EXCHANGE = {"grant_id": "0" * 64, "purpose": "dpv:Marketing", "case": "A", "query": {}}
 

@@ -15,7 +15,7 @@ from node.config import load_config
 from node.console.sessions import COOKIE
 from node.http.app import make_app
 from node.http.tokens import Tokens
-from node.server import running
+from node.server.wiring import running
 
 OFFER = {
     "name": "trees",

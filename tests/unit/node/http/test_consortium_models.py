@@ -22,7 +22,7 @@ from node.http.consortium import action_of, described
 from node.http.consortium_models import ActionWanted
 from node.http.problems import Problem
 from node.operator.dev import _put
-from node.server import running
+from node.server.wiring import running
 
 CITY = Consortium()
 FILE = joining_enrolment(CITY.ledger_id, "fisheries")

@@ -18,7 +18,7 @@ from node.config import load_config
 from node.http.metrics import exposition
 from node.operator.checks import BACKUP_FILE
 from node.peers.tls import own_certificate
-from node.server import running
+from node.server.wiring import running
 
 MONITORING = Path(__file__).resolve().parents[4] / "docker" / "monitoring"
 NAME = re.compile(r"\b(?:concordat|process)_\w+")

@@ -10,7 +10,7 @@ from founding import founded
 from node.config import load_config
 from node.http.app import make_app
 from node.http.tokens import Tokens
-from node.server import running
+from node.server.wiring import running
 from node.shell import tallying
 from node.shell.tallying import FILE, TallyReader
 

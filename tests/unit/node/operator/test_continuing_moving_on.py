@@ -28,9 +28,9 @@ from node.operator.renewal import proposal_for, replace_identity
 from node.operator.setup import enrol_without_node, make_guest
 from node.replica.errors import StoreCorrupt
 from node.replica.standing import Standing
-from node.server import running
+from node.runtime.node import Node
+from node.server.wiring import running
 from node.shell import continued
-from node.shell.runtime import Node
 from node.shell.store.leveldb import LevelStore
 
 

@@ -16,7 +16,7 @@ from node.http.certificate import AppCertificate
 from node.http.tokens import Tokens
 from node.operator.reloading import reloading
 from node.peers.tls import own_certificate
-from node.server import running
+from node.server.wiring import running
 
 
 async def until(condition: Callable[[], bool]) -> None:

@@ -33,8 +33,8 @@ from node.operator.renewal import proposal_for, replace_identity
 from node.operator.setup import init_node
 from node.replica.errors import StoreCorrupt
 from node.replica.ports import Batch, Watermark
+from node.runtime.node import Node
 from node.shell.identity import load_genesis, load_identity, mark_spent, read_spent
-from node.shell.runtime import Node
 from node.shell.store.leveldb import LevelStore, WatermarkFile
 from node.shell.watching import Alarms
 

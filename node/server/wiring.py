@@ -1,18 +1,13 @@
-"""Assembly of a node from replica, peers, gateway and HTTP, which then runs until it is stopped."""
+"""Assembles a node's components, starts its background tasks, and shuts them down in order."""
 
 import asyncio
 import contextlib
-import gc
-import signal
-import socket
 import tempfile
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from functools import partial
 from itertools import chain
 
-import structlog
-
-from node.config import Config, check_address, load_guest
+from node.config import Config, load_guest
 from node.errors import Unavailable
 from node.exchange.approvals import Approver
 from node.exchange.asking import ANSWERS, ASK, PersonsQuestions
@@ -30,40 +25,26 @@ from node.exchange.sources.registry import load_sources
 from node.exchange.spool import Spool
 from node.exchange.tagging import TAG_KEY
 from node.exchange.vault import open_vault
-from node.http.certificate import AppCertificate
-from node.http.server import AppServer
 from node.http.service import Service, SharedServices
 from node.http.tokens import Tokens
 from node.operator import maintenance
 from node.operator.health import HEALTH, Health
 from node.operator.noting import Noting
-from node.operator.reloading import reloading
 from node.peers.rpc import RpcHandler, method_of
-from node.replica.errors import JoinedAstray
+from node.runtime.node import CONTINUATION, Node
 from node.shell.announcing import announce
 from node.shell.continued import serve_continuation, watch_continuation
 from node.shell.fetching import BLOCKS, Fetching
 from node.shell.files import private_folder
 from node.shell.identity import Author, load_identity
-from node.shell.joining import NOBODY, States, find_giver, open_store_unless
-from node.shell.runtime import CONTINUATION, Node
+from node.shell.joining import States
 from node.shell.store.leveldb import LevelStore
 from node.shell.tallying import Tallies
 from node.shell.witnessed import Witnessed
-from node.system.listener import bind
 from node.system.periodic import Worker, background_tasks
-from node.system.rlimits import raise_descriptor_limit
-
-GARBAGE_ALLOCATIONS = 20_000
-"""Allocations, less releases, between two searches for cyclic garbage among young objects.
-
-With the default of Python 3.11, the collector would stop the event loop 28 times as often.
-"""
 
 STOP_S = 30.0
 """Limit of the seconds for which a node that stops waits for its last records."""
-
-log = structlog.get_logger("concordat")
 
 
 @contextlib.asynccontextmanager
@@ -91,22 +72,7 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
         )
         for each in service.departments:
             each.provider.recover()
-        works: list[Worker] = [
-            partial(announce, node, service.author),
-            fetching.run,
-            service.witnessed.run,
-            service.health.run,
-            states.run,
-            *(each.approver.run for each in service.departments),
-            *(Noting(each).run for each in service.departments),
-            *(each.indexing.run for each in service.departments),
-            *(each.portals.run for each in service.departments),
-            partial(watch_continuation, node),
-        ]
-        if service.tallies is not None:
-            works.append(service.tallies.run)
-        works += _notices(service)
-        async with background_tasks(works):
+        async with background_tasks(_workers(service, fetching, states)):
             yield service
     finally:
         if not node.failed.done():
@@ -121,6 +87,26 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
             each.vault.close()
             each.journal.close()
             each.sources.close()
+
+
+def _workers(service: Service, fetching: Fetching, states: States) -> list[Worker]:
+    """List the background tasks of the node and of each department that it serves."""
+    node = service.node
+    workers: list[Worker] = [
+        partial(announce, node, service.author),
+        fetching.run,
+        service.witnessed.run,
+        service.health.run,
+        states.run,
+        *(each.approver.run for each in service.departments),
+        *(Noting(each).run for each in service.departments),
+        *(each.indexing.run for each in service.departments),
+        *(each.portals.run for each in service.departments),
+        partial(watch_continuation, node),
+    ]
+    if service.tallies is not None:
+        workers.append(service.tallies.run)
+    return workers + _notices(service)
 
 
 def _notices(service: Service) -> list[Worker]:
@@ -154,75 +140,6 @@ def _exchanges(service: Service) -> dict[str, RpcHandler]:
     return handlers
 
 
-async def serve(config: Config, *, ready: Callable[[Service], None] | None = None) -> None:
-    """Run a node with its HTTP interface until SIGTERM, SIGINT or a failure that ends it.
-
-    SIGHUP reloads what can change meanwhile (`node.operator.reloading`). Raises NodeError with a
-    remedy. ready: called once everything listens.
-    """
-    raise_descriptor_limit()
-    stop, hang_up = asyncio.Event(), asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
-    loop.add_signal_handler(signal.SIGHUP, hang_up.set)
-    giver: str | None = None
-    while not stop.is_set():
-        giver = await _serve(config, ready, giver, stop=stop, hang_up=hang_up)
-        if giver is None:
-            return
-        log.info("the node begins anew", address=giver)
-
-
-async def _serve(
-    config: Config,
-    ready: Callable[[Service], None] | None,
-    giver: str | None,
-    *,
-    stop: asyncio.Event,
-    hang_up: asyncio.Event,
-) -> str | None:
-    """Run a node as `serve` does, until `stop` is set, or it has to begin anew with a state.
-
-    giver: address of a member whose state it begins with now, or NOBODY. Returns that for the next
-    time.
-    """
-    certificate = AppCertificate(config)
-    listener = listen(config.http.listen)
-    try:
-        store = await open_store_unless(stop, config, giver)
-        if store is None:
-            return None
-        async with running(config, store) as service, reloading(service, certificate, hang_up):
-            server = AppServer(service, listener, tls=lambda: certificate.context)
-            serving = asyncio.create_task(server.serve())
-            _settle_memory()
-            if ready is not None:
-                listener.listen()  # the server accepts in its first turn, and apps may be faster
-                ready(service)
-            failed = service.node.failed
-            looking = asyncio.create_task(find_giver(service.node, tried=giver is not None))
-            stopping = asyncio.create_task(stop.wait())
-            ends = (failed, looking, serving, stopping)
-            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            giver = looking.result() if looking.done() else None
-            looking.cancel()
-            stopping.cancel()
-            service.node.events.stop()
-            server.stop()
-            await serving
-            if failed.done():
-                error = failed.result()
-                if isinstance(error, JoinedAstray):
-                    log.warning("the node executes every block instead", why=str(error))
-                    return NOBODY
-                raise error
-        return giver
-    finally:
-        gc.unfreeze()  # else libraries report frozen objects as leaked at exit
-        listener.close()
-
-
 def _check_temporary_folder() -> None:
     """Check that there is a temporary folder, for TLS and file sources. Raises Unavailable."""
     try:
@@ -232,17 +149,6 @@ def _check_temporary_folder() -> None:
             "there is no folder for temporary files that this node may write to",
             remedy="Set PrivateTmp=yes in the systemd unit, or TMPDIR to a folder of the node's.",
         ) from None
-
-
-def _settle_memory() -> None:
-    """Exclude all present objects from garbage collection, and collect the others less often.
-
-    Present objects stay, and most others are freed without the collector. A full collection
-    has to be rare: with thousands of connections it takes longer than the election timeout.
-    """
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(GARBAGE_ALLOCATIONS, 20, 20)
 
 
 def _assemble(node: Node, config: Config) -> Service:
@@ -312,9 +218,3 @@ def _assemble_department(shared: SharedServices, *, guest_config: Config | None)
         portals=Portals(node=node, author=author),
         asking=PersonsQuestions(node=node, author=author, vault=vault, showing=provider.showing),
     )
-
-
-def listen(address: str) -> socket.socket:
-    """Bind a socket for apps to host:port. It does not listen yet. Raises Unavailable."""
-    host, port = check_address("http.listen", address)
-    return bind("apps", host, port, setting="http.listen")
