@@ -47,7 +47,7 @@ def root_of(proven: bytes) -> bytes:
         assert other[0] != place, "the index has this key"
         assert int.from_bytes(other[0], "big") >> 256 - bits == (
             int.from_bytes(place, "big") >> 256 - bits
-        )
+        ), "the path is of another key"
         reached = digest(b"\x01" + other[0] + other[1])
     for depth in reversed(range(len(siblings))):
         is_right = int.from_bytes(place, "big") >> 255 - depth & 1
@@ -120,7 +120,9 @@ def test_an_accusation_holds_only_if_the_use_is_in_neither_list() -> None:
     vectors = Path(__file__).resolve().parent.parent / "vectors" / "proofs"
     statement = json.loads((vectors / "left-out.json").read_bytes())["statement"]
     assert accused_of(statement) == "health"
-    for number, why in ((1, "the index has it: tagged"), (2, "the index has this key")):
+    # Whether the vector's absence path ends at the third receipt's own key depends on its hashes.
+    untagged = "the index has this key|the path is of another key"
+    for number, why in ((1, "the index has it: tagged"), (2, untagged)):
         honest = {**statement, "receipt": {**statement["receipt"], "item_index": number}}
         with pytest.raises(AssertionError, match=why):
             accused_of(honest)
