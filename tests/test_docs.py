@@ -77,7 +77,7 @@ def exchange_codes() -> set[str]:
         "ExchangeRefused",
         "Rejected",
         "Refusal",
-        "Stop",
+        "StopReason",
         "Denied",
         "SignInRefused",
     )
