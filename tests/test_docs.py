@@ -85,7 +85,7 @@ def exchange_codes() -> set[str]:
 
 
 def peer_codes() -> set[str]:
-    return codes_in("node", "Goodbye", "_on_problem", "_problem")
+    return codes_in("node", "Goodbye", "on_problem", "_report_problem")
 
 
 def alarm_codes() -> set[str]:
