@@ -14,11 +14,11 @@ from cli.groups import Commands, Guarded
     context_settings={"help_option_names": ["-h", "--help"]},
     commands=Commands(
         {
-            "dataset": "cli.sharing:dataset",
+            "dataset": "cli.dataset:dataset",
             "emergency": "cli.grants:emergency",
             "exchange": "cli.sharing:exchange",
             "grant": "cli.grants:grant",
-            "node": "cli.sharing:node",
+            "node": "cli.node:node",
             "policy": "cli.policies:policy",
             "question": "cli.asking:question",
         }

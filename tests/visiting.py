@@ -7,9 +7,9 @@ from typing import TypeAlias
 
 import httpx2
 
+from node.credentials.roles import Role
 from node.http.app import make_app
 from node.http.service import Service
-from node.http.tokens import Role
 
 Visiting: TypeAlias = Callable[..., Awaitable[httpx2.Response]]
 """Sends a form to an address, with its fields by name. Without any, it opens the page."""

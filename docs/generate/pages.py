@@ -28,10 +28,10 @@ from audit.subjects import SUBJECT_FAULTS
 from contracts.refusals import REFUSALS, Explanation
 from docs.generate import formats, python_client, settings
 from docs.generate.markdown import code, table
+from node.credentials.roles import READERS
 from node.exchange.bulk import CODES
 from node.exchange.remedies import FAILURES
 from node.http.problems import PROBLEMS
-from node.http.tokens import READERS
 from node.peers.frames import PEER_FAULTS
 from node.replica.alarms import ALARMS
 

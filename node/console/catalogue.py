@@ -14,12 +14,12 @@ from contracts.vocabularies import terms_in_force
 from ledger.store_keys import read_document
 from node.console.visit import Shown, Visit, WebPage, check_texts, end_typed, fault_of, faulty
 from node.console.words import N_
+from node.credentials.roles import READERS
 from node.errors import Text
 from node.http.grants import request_grant
 from node.http.models import GrantWanted, Written
 from node.http.problems import Problem
 from node.http.reading import offered, snapshot_of
-from node.http.tokens import READERS
 from node.http.writing import WriteOptions
 
 TEXT_MAX = 300

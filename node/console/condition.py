@@ -2,8 +2,8 @@
 
 from node.console.visit import Shown, Visit, WebPage
 from node.console.words import N_
+from node.credentials.roles import READERS
 from node.http.operations import status
-from node.http.tokens import READERS
 from node.replica.alarms import ALARMS
 
 

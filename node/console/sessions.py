@@ -17,8 +17,9 @@ import msgspec
 from cachetools import LRUCache
 from itsdangerous import BadData, Signer, URLSafeSerializer
 
+from node.credentials.roles import READERS
 from node.http.service import Service
-from node.http.tokens import READERS, Token, holder
+from node.http.tokens import Token, holder
 
 T = TypeVar("T")
 

@@ -18,10 +18,11 @@ from node.console.people import People
 from node.console.questions import KnownQuestions
 from node.console.sessions import Session
 from node.console.words import N_, Words
+from node.credentials.roles import ROLES
 from node.errors import Text
 from node.http.problems import Problem
 from node.http.service import Service
-from node.http.tokens import ROLES, Token
+from node.http.tokens import Token
 
 EVERYBODY: tuple[str, ...] = ()
 """The roles of a page that needs no sign-in."""

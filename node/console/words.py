@@ -24,10 +24,10 @@ from contracts.consortium import SETTINGS
 from contracts.limits import Hours, Limits
 from contracts.refusals import REFUSALS
 from contracts.vocabularies import DEFAULT_TERMS
+from node.credentials.roles import ROLES
 from node.errors import Text
 from node.exchange.remedies import FAILURES
 from node.http.problems import PROBLEMS
-from node.http.tokens import ROLES
 from node.replica.alarms import ALARMS
 
 LOCALES = {"en": "en_GB", "zh-Hans": "zh_Hans_CN"}

@@ -9,12 +9,12 @@ from contracts.exchanges import (
     Receipt,
 )
 from ledger.codec import encode
+from node.credentials.record_signer import Author
 from node.exchange.batcher import Batcher
 from node.exchange.items import items_at, record_of
 from node.exchange.release_fetcher import Attempt
 from node.exchange.task_set import TaskSet
 from node.runtime.node import Node
-from node.shell.identity import Author
 
 BATCH_DELAY_S = 0.2
 """How long acknowledgements are collected into one record."""

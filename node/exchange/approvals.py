@@ -29,10 +29,10 @@ from ledger.blocks import parse_any_leaf
 from ledger.codec import Decoder, Format, encode
 from ledger.records import HEADER_BYTES_MAX, RecordLeaf, record_of_leaf
 from ledger.store_keys import find_header, place_of, read_document, read_leaf
+from node.credentials.record_signer import Author, Draft
 from node.replica.chain import REQUESTING
 from node.replica.ports import Rejected
 from node.runtime.node import Node, Unknown
-from node.shell.identity import Author, Draft
 
 _AMEND: Decoder[GrantAmend] = Decoder(GrantAmend, what="amendment", bytes_max=HEADER_BYTES_MAX)
 

@@ -29,6 +29,7 @@ from contracts.questions import QuestionState, question
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.types import Hash, Identifier, Natural, NodeId
+from node.credentials.record_signer import Author
 from node.errors import Unavailable
 from node.exchange.batcher import DISK_UNAVAILABLE
 from node.exchange.showing import Showing
@@ -36,7 +37,6 @@ from node.exchange.signing_in import Looks, SignedIn, SignInRefused, signed_in
 from node.exchange.vault import Vault
 from node.peers.rpc import Part, PeerUnavailable, RpcError, method_at, whole
 from node.runtime.node import Node
-from node.shell.identity import Author
 from node.shell.threads import in_thread
 
 ASK = "persons-question"

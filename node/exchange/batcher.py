@@ -29,11 +29,11 @@ from contracts.exchanges import (
 from ledger.attachments import items_root
 from ledger.codec import Format
 from ledger.records import Record
+from node.credentials.record_signer import Author, Draft
 from node.errors import Unavailable
 from node.exchange.vault import Begun
 from node.replica import ports
 from node.runtime.node import Node, Unknown
-from node.shell.identity import Author, Draft
 
 DISK_UNAVAILABLE = "the node cannot write to its disk; its operator sees why in its alarms"
 """The text for other nodes and apps. Path and cause stay in this node's alarms."""

@@ -48,13 +48,13 @@ from ledger.records import Record, RecordLeaf, parse_record, record_of_leaf
 from ledger.store_keys import find_header, find_record, place_of
 from ledger.tree import leaf_hash, leaf_hashes, root_of
 from ledger.types import LeafIndex
+from node.credentials.record_signer import Author, Draft
 from node.exchange.batcher import ACTOR, TRIES_MAX, refusals
 from node.exchange.journal import Journal
 from node.exchange.tagging import TagKeys
 from node.peers.rpc import RpcError
 from node.replica import ports
 from node.runtime.node import Node, Unknown
-from node.shell.identity import Author, Draft
 from node.shell.threads import in_thread
 
 CODES: dict[str, Explanation] = {

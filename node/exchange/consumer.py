@@ -25,6 +25,7 @@ from contracts.exchanges import (
 from contracts.grants import Grant, grant, standing
 from contracts.refusals import Refusal
 from ledger.bounded import Shares, first_to_go
+from node.credentials.record_signer import Author
 from node.errors import Unavailable
 from node.exchange.acknowledger import Acknowledger
 from node.exchange.batcher import DISK_UNAVAILABLE
@@ -41,7 +42,6 @@ from node.exchange.spool import (
 )
 from node.exchange.vault import NoData, Requested, Vault
 from node.runtime.node import Node
-from node.shell.identity import Author
 
 TRACELESS = ("busy", "no-leader", "source-unavailable")
 """Answers of a provider that serves nobody now. It counts them on the ledger, by grant. The

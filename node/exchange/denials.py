@@ -9,11 +9,11 @@ from contracts.exchanges import (
 )
 from ledger.bounded import Shares
 from ledger.codec import encode
+from node.credentials.record_signer import Author
 from node.exchange.batcher import Batcher
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.task_set import TaskSet
 from node.runtime.node import Node
-from node.shell.identity import Author
 
 DENIAL_DELAY_S = 0.2
 """How long equal denials are aggregated before they are submitted."""

@@ -27,9 +27,9 @@ from node.exchange.consumer import Received
 from node.exchange.release_fetcher import Attempt
 from node.replica.errors import StoreCorrupt
 from node.shell.identity import Identity
-from node.shell.store.leveldb import SideStore
-from node.shell.watching import Alarms
 from node.storage.group_commit import GroupCommitWriter
+from node.storage.side_store import SideStore
+from node.system.alarms import Alarms
 
 log = structlog.get_logger("concordat.exchange")
 

@@ -53,6 +53,7 @@ from ledger.codec import Decoder, Format, encode
 from ledger.errors import LedgerError, Malformed
 from ledger.store_keys import Get, find_header, read_leaf
 from ledger.types import HASH_BYTES
+from node.credentials.record_signer import Author, Draft
 from node.errors import Unavailable
 from node.exchange.batcher import TIMEOUT_S
 from node.exchange.vault import Provided, Vault
@@ -61,10 +62,10 @@ from node.replica import ports
 from node.replica.ports import Alarm
 from node.runtime.node import Node
 from node.shell.files import private_folder, write_whole
-from node.shell.identity import Author, Draft
 from node.shell.proving import CertifiedSnapshot, NotCertified, prover_of
-from node.shell.store.leveldb import SideStore, StateView
+from node.shell.store.leveldb import StateView
 from node.shell.threads import in_thread
+from node.storage.side_store import SideStore
 from node.system.periodic import run_periodically
 
 OPENED = "opened-tags"

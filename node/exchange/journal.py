@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Any
 
 from node.shell.files import private_folder, unavailable
-from node.shell.store.leveldb import SideStore
-from node.shell.watching import Alarms
+from node.storage.side_store import SideStore
+from node.system.alarms import Alarms
 
 WRITE_BUFFER_BYTES = 8 * 1024 * 1024
 

@@ -19,11 +19,11 @@ from contracts.state import View, dataset_key, held_list
 from contracts.vocabularies import ACCESS
 from ledger.codec import Format, encode
 from ledger.store_keys import LIST_ITEM, place_of, state_key
+from node.credentials.record_signer import Author, Draft
 from node.exchange.batcher import TIMEOUT_S
 from node.exchange.showing import DESCRIPTION
 from node.replica import ports
 from node.runtime.node import Node
-from node.shell.identity import Author, Draft
 from node.system.periodic import run_periodically
 
 LOOK_S = 10.0

@@ -27,6 +27,7 @@ from contracts.grants import Grant, grant
 from contracts.limits import SMALLEST
 from ledger.codec import encode
 from ledger.errors import Malformed
+from node.credentials.record_signer import Author
 from node.errors import Unavailable
 from node.exchange.authorizer import CATCH_UP_S, RequestAuthorizer
 from node.exchange.batcher import DISK_UNAVAILABLE
@@ -48,7 +49,6 @@ from node.exchange.vault import Vault
 from node.exchange.voids import VoidRecorder
 from node.peers.rpc import Part, RpcError
 from node.runtime.node import Node
-from node.shell.identity import Author
 
 
 class Provider:

@@ -9,6 +9,7 @@ import structlog
 from contracts.limits import Counts
 from contracts.refusals import Refusal
 from ledger.codec import encode
+from node.credentials.record_signer import Author
 from node.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
 from node.exchange.denials import DenialRecorder
 from node.exchange.exchange_table import ExchangeTable, ProviderExchange
@@ -20,7 +21,6 @@ from node.exchange.vault import Vault
 from node.peers.rpc import RpcError
 from node.replica import ports
 from node.runtime.node import Node, Unknown
-from node.shell.identity import Author
 
 DELAY_PER_EXCHANGE_S = 0.001
 """Batching delay for each additional exchange in flight."""

@@ -15,6 +15,7 @@ from contracts.grants import Grant
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import exchange_request_statement
+from node.credentials.record_signer import Author
 from node.exchange.errors import ExchangeRefused
 from node.exchange.spool import (
     RELEASE_HEAD,
@@ -25,7 +26,6 @@ from node.exchange.spool import (
 )
 from node.peers.rpc import PeerUnavailable, RpcError, method_at
 from node.runtime.node import Node
-from node.shell.identity import Author
 
 RESUMPTIONS_MAX = 20
 """Limit of the attempts to continue one broken release."""

@@ -3,6 +3,7 @@
 import asyncio
 
 from ledger.records import Record
+from node.credentials.record_signer import Author
 from node.exchange.batcher import (
     TRANSIENT_REJECTIONS,
 )
@@ -11,7 +12,6 @@ from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
 from node.replica import ports
 from node.runtime.node import Node, Unknown
-from node.shell.identity import Author
 
 RETRY_S = 1.0
 """Delay before a record is resubmitted after a transient rejection."""

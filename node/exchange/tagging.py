@@ -26,13 +26,13 @@ from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.types import Hash, PublicKey
 from ledger.vrf import PROOF_BYTES, VrfKey
+from node.credentials.record_signer import Author, Draft
 from node.errors import Unavailable
 from node.exchange.batcher import ACTOR, DISK_UNAVAILABLE, TIMEOUT_S
 from node.exchange.vault import TagKey, Vault
 from node.peers.rpc import Part, PeerUnavailable, RpcError, first_chunk, method_at
 from node.replica import ports
 from node.runtime.node import Node, Unknown
-from node.shell.identity import Author, Draft
 
 TAG_KEY = "tag-key"
 """The RPC between the nodes of one department."""

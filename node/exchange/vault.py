@@ -41,9 +41,9 @@ from node.errors import StoreMissing
 from node.replica.errors import StoreCorrupt
 from node.shell.files import write_whole
 from node.shell.identity import Identity
-from node.shell.store.leveldb import SideStore
-from node.shell.watching import Alarms
 from node.storage.group_commit import GroupCommitWriter
+from node.storage.side_store import SideStore
+from node.system.alarms import Alarms
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ from contracts.exchanges import (
     Void,
 )
 from ledger.codec import encode
+from node.credentials.record_signer import VALID_MS, Author
 from node.exchange.authorizer import CATCH_UP_S
 from node.exchange.batcher import (
     TRANSIENT_REJECTIONS,
@@ -17,7 +18,6 @@ from node.exchange.task_set import TaskSet
 from node.exchange.vault import Unfinished, Vault
 from node.replica import ports
 from node.runtime.node import Node
-from node.shell.identity import VALID_MS, Author
 
 RETRY_S = 1.0
 """Delay before a void is resubmitted, or the ledger is searched again during recovery."""

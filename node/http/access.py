@@ -7,10 +7,11 @@ from typing import Annotated
 from fastapi import Depends, Path, Request
 
 from audit.ids import ids_of
+from node.credentials.roles import READERS, ROLES
 from node.http.models import ShortId
 from node.http.problems import Problem
 from node.http.service import Service
-from node.http.tokens import READERS, ROLES, Token
+from node.http.tokens import Token
 
 
 def service_of(request: Request) -> Service:

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from audit.alerts import Alert
 from node.config import Config
+from node.credentials.record_signer import Author
 from node.exchange.approvals import Approver
 from node.exchange.asking import PersonsQuestions
 from node.exchange.bulk import Bulk
@@ -19,7 +20,6 @@ from node.exchange.vault import Vault
 from node.http.tokens import Tokens
 from node.operator.health import Health
 from node.runtime.node import Node
-from node.shell.identity import Author
 from node.shell.tallying import Rested, Tallies
 from node.shell.witnessed import Witnessed
 

@@ -27,17 +27,12 @@ from dataclasses import asdict, dataclass
 from hashlib import sha256
 from pathlib import Path
 from shlex import quote
-from typing import Literal, get_args
 
 import structlog
 
+from node.credentials.roles import Role
 from node.errors import ConfigInvalid
 from node.shell.files import unavailable, write_whole
-
-Role = Literal["app", "steward", "delegate", "auditor", "operator", "portal"]
-ROLES: tuple[str, ...] = get_args(Role)
-READERS = tuple(role for role in ROLES if role != "portal")
-"""The roles that may read the ledger."""
 
 PREFIX = "cct_"
 

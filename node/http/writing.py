@@ -18,6 +18,7 @@ from contracts.registry import CONTRACTS
 from ledger.codec import Format, text_fault
 from ledger.errors import Malformed
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
+from node.credentials.record_signer import Draft, KeyReused
 from node.errors import Unavailable
 from node.http.models import Verdict, Written
 from node.http.problems import Problem
@@ -25,7 +26,6 @@ from node.http.service import Service
 from node.http.tokens import Token, holder
 from node.replica import ports
 from node.runtime.node import Unknown, Wait
-from node.shell.identity import Draft, KeyReused
 
 WaitQuery = Annotated[
     Literal["certified", "committed"],

@@ -37,9 +37,11 @@ from node.operator.recovery import RecoveryKey
 from node.operator.renewal import described, proposal_for, put_aside
 from node.operator.setup import enrol
 from node.replica import ports
-from node.replica.chain import Chain, NonceFilter, WriteBuffer
+from node.replica.chain import Chain
+from node.replica.nonce_filter import NonceFilter
 from node.replica.settings import ReplicaSettings
 from node.replica.standing import Standing
+from node.replica.write_buffer import WriteBuffer
 from node.shell.files import sync_folder, write_whole
 from node.shell.identity import enrolment_path, load_genesis, load_identity, read_secret
 from node.shell.store.leveldb import LevelStore, StateView

@@ -33,18 +33,20 @@ from ledger.codec import Format, encode
 from ledger.genesis import FounderSignature, Genesis, GenesisFile, Setting
 from ledger.statements import genesis_statement
 from node.config import load_config
+from node.credentials.record_signer import Draft
+from node.credentials.roles import ROLES
 from node.errors import ConfigInvalid, Unavailable
 from node.http.certificate import AppCertificate
 from node.http.server import AppServer
 from node.http.service import Service
-from node.http.tokens import PREFIX, ROLES
+from node.http.tokens import PREFIX
 from node.operator.reloading import reloading
 from node.operator.setup import init_node
 from node.replica import ports
 from node.server.main import listen
 from node.server.wiring import running
 from node.shell.files import write_whole
-from node.shell.identity import Draft, load_identity
+from node.shell.identity import load_identity
 
 YEAR_MS = 365 * 86_400_000
 

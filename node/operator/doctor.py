@@ -14,11 +14,8 @@ from collections.abc import Awaitable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from textwrap import TextWrapper
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-import msgspec
-
-from consensus.messages import PROTOCOL_VERSION
 from contracts import consortium
 from contracts.catalog import SourceField
 from contracts.state import View
@@ -26,7 +23,6 @@ from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
 from ledger.types import NodeId
 from node.config import Config, check_address, load_config, load_guest
-from node.errors import ConfigInvalid
 from node.exchange.sources.port import Sources
 from node.exchange.sources.registry import load_sources
 from node.operator.checks import (
@@ -44,18 +40,14 @@ from node.operator.health import HEALTH, HealthAnswer
 from node.operator.judging import faults_of, offered_fields
 from node.operator.renewal import described
 from node.operator.stored import from_store
-from node.peers import Missing, PeerLimits, PeerUnavailable, RpcError
-from node.peers.frames import Hello, abort
-from node.peers.handshake import SOFTWARE
-from node.peers.one_shot import ask_stranger
-from node.peers.routes import OTHER_KEY, Names, Route, why_missing
+from node.peers import Missing
+from node.peers.frames import abort
+from node.peers.routes import OTHER_KEY
 from node.replica.errors import NodeError
-from node.shell.identity import Identity, is_hosted, load_genesis, load_identity
+from node.shell.identity import is_hosted, load_genesis, load_identity
 from node.shell.mailing import try_server
 from node.shell.watching import PeerClocks
-
-ANSWER_S = 5.0
-"""Longest wait for an answer of this node or another one, in seconds."""
+from node.tasks.peer_probe import _SILENT, ANSWER_S, Questions
 
 SOURCES_AT_ONCE = 8
 """Limit of the sources that are read at a time."""
@@ -185,56 +177,6 @@ async def _live(config: Config) -> list[HealthCheck]:
     else:
         node = HealthCheck("node", "failed", "it does not run", _START)
     return [node, *address, *await _others(config, asking, identity.node_id)]
-
-
-_ADMITTED_FIRST = (  # members answer no node that the ledger does not name
-    "If this node still has to be admitted, that comes first. If not, that department's operator "
-    "sees its log."
-)
-_SILENT = Missing("it does not answer", _ADMITTED_FIRST)
-
-
-Answer = TypeVar("Answer", bound=msgspec.Struct)
-
-
-class Questions:
-    """Questions to nodes, in the name of this node."""
-
-    def __init__(self, identity: Identity, genesis: GenesisFile) -> None:
-        self.genesis = genesis
-        self._seed = identity.tls_seed
-        self._hello = Hello(PROTOCOL_VERSION, genesis.ledger_id, identity.node_id, "rpc", SOFTWARE)
-        self._names = Names()
-
-    async def ask(
-        self, address: str, tls_key: bytes, form: type[Answer], *, method: str, body: bytes = b""
-    ) -> Answer | Missing:
-        """Return the answer of the node at host:port, or the reason why there is none.
-
-        tls_key: the node's public key, 32 bytes. No other one is believed. form: of the answer,
-        which is JSON.
-        """
-        try:
-            _, connection = await Route(address).connect(self._names, timeout_s=ANSWER_S)
-            connection.close()
-            return msgspec.json.decode(
-                await ask_stranger(
-                    address,
-                    method,
-                    body,
-                    tls_seed=self._seed,
-                    hello=self._hello,
-                    limits=PeerLimits(),
-                    names=self._names,
-                    timeout_s=ANSWER_S,
-                    tls_key=tls_key,
-                ),
-                type=form,
-            )
-        except (PeerUnavailable, RpcError, msgspec.DecodeError, RecursionError):
-            return _SILENT
-        except (OSError, UnicodeError, ConfigInvalid) as error:
-            return why_missing(error)
 
 
 async def _apps(config: Config) -> HealthCheck:

@@ -67,7 +67,7 @@ async def end(config: Config) -> None:
 
 
 async def _ask(config: Config, body: bytes) -> WorkLeft:
-    from node.operator.doctor import Questions  # which a running node does not need
+    from node.tasks.peer_probe import Questions  # which a running node does not need
 
     identity = load_identity(config.path(config.node.keys))
     asking = Questions(identity, load_genesis(config.path(config.node.genesis)))

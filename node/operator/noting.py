@@ -20,13 +20,13 @@ from contracts.consortium import department_of_key
 from contracts.consortium import node as state_of
 from ledger.codec import text_fault
 from node.config import SECTIONS
+from node.credentials.record_signer import Draft
 from node.http.service import Service
 from node.http.tokens import Token
 from node.operator.checks import backup_ms
 from node.replica.errors import NodeError
 from node.replica.ports import Accepted
 from node.shell.files import write_whole
-from node.shell.identity import Draft
 from node.system.periodic import run_periodically
 
 NOTE_S = 60.0

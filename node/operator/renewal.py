@@ -44,13 +44,8 @@ from node.shell.identity import (
     read_spent,
     write_secret,
 )
-from node.shell.store.leveldb import (
-    LevelStore,
-    StateView,
-    WatermarkFile,
-    check_store,
-    check_store_there,
-)
+from node.shell.store.leveldb import LevelStore, StateView, check_store, check_store_there
+from node.storage.watermark import WatermarkFile
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,7 +43,8 @@ from ledger.tree import (
     node_reader,
 )
 from ledger.types import Height, LeafIndex, NodeId, TreeSize
-from node.replica.chain import Chain, Reached
+from node.replica.chain import Chain
+from node.replica.effect_queue import Reached
 from node.replica.messages import BlocksWanted, CertifiedBlocks, ServedBlock
 from node.replica.ports import SignatureChecker, StoreReader
 

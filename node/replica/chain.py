@@ -5,12 +5,9 @@ auditor can derive each key and value again. Full tiles of the Merkle tree are w
 they are full. The unfinished right edge stays in memory, and is rebuilt from leaves at start.
 """
 
-from collections import deque
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
-from itertools import islice
+from collections.abc import Mapping, Sequence
 from operator import itemgetter
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
@@ -29,7 +26,7 @@ from contracts.machine import (
 from contracts.refusals import Refusal
 from ledger import store_keys
 from ledger.blocks import BlockHeader, Entry, VoterSets, parse_block_header
-from ledger.checkpoints import Certificate, Checkpoint
+from ledger.checkpoints import Checkpoint
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
@@ -39,16 +36,11 @@ from ledger.store_keys import Place, find_record, place_of
 from ledger.tree import RightEdge
 from ledger.types import Height, LeafIndex, TreeSize
 from node.replica.errors import StoreCorrupt, StoreTooNew
+from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import (
-    Batch,
-    Certified,
     Clock,
-    Effect,
-    Executed,
-    Persist,
-    StoreReader,
-    Watermark,
 )
+from node.replica.write_buffer import StoreView
 
 # A filter that shows that a nonce is new, so that a new record costs no read of the store.
 #
@@ -57,209 +49,11 @@ from node.replica.ports import (
 # bits, like any other. A nonce's bits are the same in every process: Python hashes a number to its
 # remainder by a prime.
 
-READ_AT_ONCE = 4_000
-"""Stored nonces that one call of `load` reads, in some five milliseconds.
-
-Until all are read, each new record costs reads of the store. After a start these go to the disk.
-"""
-
-_END = bytes([store_keys.NONCE[0] + 1])
-
-
-class NonceFilter:
-    """A Bloom filter: three bits of one byte for each used nonce, by its `store_keys.nonce_key`.
-
-    The three bits lie together, because each access to so much memory is slow (Putze, Sanders and
-    Singler, 2007). size_bytes: a power of two. With 16 MiB, the filter is wrong about one new nonce
-    in 400 if the ledger has a million, and about one in 25 if it has ten.
-    Invariant: each stored nonce before `_next` has its bits set. If `_next` is None, all have.
-    """
-
-    __slots__ = ("_bits", "_last", "_next", "_store")
-
-    def __init__(
-        self, store: StoreReader, *, size_bytes: int, kept: bytearray | None = None
-    ) -> None:
-        """Begin with an empty filter, or with `kept`: the value of `whole` of an earlier filter."""
-        self._store = store
-        self._last = size_bytes - 1
-        self._next: bytes | None = store_keys.NONCE
-        self._bits = bytearray(size_bytes)
-        if kept is not None and len(kept) == size_bytes:
-            self._bits, self._next = kept, None
-
-    @property
-    def whole(self) -> bytes | None:
-        """The filter's bytes, or None until it has every stored nonce."""
-        return None if self._next is not None else bytes(self._bits)
-
-    @property
-    def is_whole(self) -> bool:
-        """True once every stored nonce is in the filter."""
-        return self._next is None
-
-    def load(self) -> None:
-        """Read more of the nonces that were stored before the start. Call it until all are read."""
-        if self._next is None:
-            return
-        keys = [key for key, _ in islice(self._store.scan(self._next, _END), READ_AT_ONCE)]
-        for key in keys:
-            self.add(key)
-        self._next = keys[-1] + b"\x00" if len(keys) == READ_AT_ONCE else None
-
-    def add(self, key: bytes) -> None:
-        """Add the nonce of an accepted record."""
-        place = hash(int.from_bytes(key, "big"))
-        bits = 1 << (place >> 32 & 7) | 1 << (place >> 35 & 7) | 1 << (place >> 38 & 7)
-        self._bits[place & self._last] |= bits
-
-    def is_new(self, key: bytes) -> bool:
-        """Return True if certainly no accepted record has this nonce."""
-        if self._next is not None:
-            return False
-        place = hash(int.from_bytes(key, "big"))
-        bits = 1 << (place >> 32 & 7) | 1 << (place >> 35 & 7) | 1 << (place >> 38 & 7)
-        return self._bits[place & self._last] & bits != bits
-
 
 # Writes that are not durable yet. The replica reads them before it reads the store.
 #
 # One batch is in flight at a time. Writes that come meanwhile gather for the next batch. So a turn
 # costs one synced write, however much happens in it.
-
-
-@dataclass(slots=True)
-class _Layer:
-    """Writes for one batch: each key's newest value, and keys to delete. No key is in both."""
-
-    puts: dict[bytes, bytes] = field(default_factory=dict)
-    deletes: dict[bytes, None] = field(default_factory=dict)
-    bytes_total: int = 0
-    due: bool = False
-
-    def put(self, key: bytes, value: bytes) -> None:
-        self.puts[key] = value
-        self.bytes_total += len(value)
-        if self.deletes:
-            self.deletes.pop(key, None)
-
-    def delete(self, key: bytes) -> None:
-        self.puts.pop(key, None)
-        self.deletes[key] = None
-
-
-class WriteBuffer:
-    """The store's content as it will be once every write is durable.
-
-    Invariant: a key's newest value is in the gathering layer, else in the flying one, else stored.
-    """
-
-    __slots__ = ("_flying", "_gathering", "_number", "_store")
-
-    def __init__(self, store: StoreReader, *, last_batch_number: int) -> None:
-        self._store = store
-        self._gathering = _Layer()
-        self._flying: _Layer | None = None
-        self._number = last_batch_number
-
-    @property
-    def in_flight(self) -> bool:
-        """True while a batch is being written."""
-        return self._flying is not None
-
-    @property
-    def empty(self) -> bool:
-        """True if no write waits for the next batch."""
-        return not self._gathering.puts and not self._gathering.deletes
-
-    @property
-    def due(self) -> bool:
-        """True if a waiting write is worth a batch of its own."""
-        return self._gathering.due
-
-    @property
-    def gathered_bytes(self) -> int:
-        """Size of the values that wait for the next batch, in bytes. Overwritten values count."""
-        return self._gathering.bytes_total
-
-    def get(self, key: bytes) -> bytes | None:
-        """Return the newest value at `key`, durable or not, or None."""
-        for layer in (self._gathering, self._flying):
-            if layer is not None:
-                value = layer.puts.get(key)
-                if value is not None or key in layer.deletes:
-                    return value
-        return self._store.get(key)
-
-    def put(self, key: bytes, value: bytes) -> None:
-        """Write `value` at `key` with the next batch."""
-        self._gathering.put(key, value)
-        self._gathering.due = True
-
-    def put_all(self, values: Mapping[bytes, bytes]) -> None:
-        """Write each value at its key with the next batch."""
-        layer = self._gathering
-        layer.puts.update(values)
-        layer.bytes_total += sum(map(len, values.values()))
-        layer.due = True
-        for key in layer.deletes.keys() & values.keys():
-            del layer.deletes[key]
-
-    def delete(self, key: bytes) -> None:
-        """Remove `key` with the next batch."""
-        self._gathering.delete(key)
-        self._gathering.due = True
-
-    def put_later(self, key: bytes, value: bytes) -> None:
-        """Write `value` at `key` with the next batch that others cause, or after `hurry`."""
-        self._gathering.put(key, value)
-
-    def delete_later(self, key: bytes) -> None:
-        """Remove `key` in the way of `put_later`."""
-        self._gathering.delete(key)
-
-    def hurry(self) -> None:
-        """Let the waiting writes cause a batch."""
-        self._gathering.due = not self.empty
-
-    def take(self, *, term: int, vote: bytes | None, signed_height: int) -> Batch:
-        """Return all waiting writes as the next batch, which is in flight from now on.
-
-        The batch before must be durable. term, vote, signed_height: for the batch's watermark.
-        """
-        assert self._flying is None, "a second batch was taken while one is in flight"
-        layer = self._gathering
-        self._flying, self._gathering = layer, _Layer()
-        self._number += 1
-        return Batch(
-            number=self._number,
-            puts=layer.puts,
-            deletes=tuple(layer.deletes),
-            watermark=Watermark(
-                batch_number=self._number, term=term, vote=vote, signed_height=signed_height
-            ),
-        )
-
-    def landed(self, number: int) -> None:
-        """Record that the batch in flight is durable. `number` must be its number."""
-        assert self._flying is not None and number == self._number, "no such batch is in flight"
-        self._flying = None
-
-
-class StoreView(Protocol):
-    """The values that a chain reads and writes: a `WriteBuffer`, or a view of one."""
-
-    def get(self, key: bytes) -> bytes | None:
-        """Return the newest value at `key`, or None."""
-
-    def put(self, key: bytes, value: bytes) -> None:
-        """Write `value` at `key`."""
-
-    def put_all(self, values: Mapping[bytes, bytes]) -> None:
-        """Write each value at its key."""
-
-    def delete(self, key: bytes) -> None:
-        """Remove `key`."""
 
 
 # Effects of the replica. Each goes to the shell in order, once all that it depends on is durable.
@@ -272,122 +66,6 @@ class StoreView(Protocol):
 # signature durable before it sent it. The certificate itself is written with the next batch. A
 # certificate of a change of voters waits for that batch, because this node's later actions depend
 # on it.
-
-
-class Reached(msgspec.Struct, frozen=True):
-    """The progress that a batch brings to the store.
-
-    height: the last block. signed_height: the last one that this node signed. certificate: the
-    newest.
-    """
-
-    height: int
-    signed_height: int
-    certificate: Certificate | None
-
-
-class Outgoing:
-    """Effects for the shell, and the store's progress.
-
-    durable: progress of the store. shown: the newest reported certificate; its block is durable.
-    Invariant: certificates in `_assembled` are newer than `shown`. Each has two flags: does it wait
-    until it is durable, and has this node signed it?
-    """
-
-    __slots__ = (
-        "_assembled",
-        "_effects",
-        "_flying",
-        "_flying_to",
-        "_gathering",
-        "durable",
-        "shown",
-    )
-
-    def __init__(self, reached: Reached) -> None:
-        self.durable = reached
-        self.shown = reached.certificate
-        self._flying_to = reached
-        self._effects: list[Effect] = []
-        self._gathering: list[Effect] = []
-        self._flying: list[Effect] = []
-        self._assembled: deque[tuple[Certificate, bool, bool]] = deque()
-
-    @property
-    def gathers(self) -> bool:
-        """True if an effect waits for the next batch."""
-        return bool(self._gathering)
-
-    @property
-    def waits(self) -> bool:
-        """True if an effect waits to be handed out, now or later."""
-        return bool(self._effects or self._gathering)
-
-    def now(self, effect: Effect) -> None:
-        """Hand out an effect that depends only on durable data."""
-        self._effects.append(effect)
-
-    def all_now(self, effects: Iterable[Effect]) -> None:
-        """Hand out several effects as `now` does."""
-        self._effects += effects
-
-    def later(self, effect: Effect) -> None:
-        """Hand out an effect once the next batch is durable."""
-        self._gathering.append(effect)
-
-    def certified(self, certificate: Certificate, *, waits: bool, signed: bool = False) -> None:
-        """Report a newly assembled certificate.
-
-        waits: only once it is durable itself. signed: it holds this node's signature, which may not
-        be durable yet.
-        """
-        self._assembled.append((certificate, waits, signed))
-        self._tell()
-
-    def taken(self, batch: Batch, reached: Reached) -> None:
-        """Hand out a batch to write. All effects that gathered wait for it."""
-        self._flying, self._gathering = self._gathering, []
-        self._flying_to = reached
-        self._effects.append(Persist(batch))
-
-    def landed(self) -> None:
-        """Hand out the effects that waited for the batch, now durable."""
-        first = Height(self.durable.height + 1)
-        self.durable = self._flying_to
-        if self.durable.height >= first:
-            self._effects.append(Executed(first, Height(self.durable.height)))
-        self._effects += self._flying
-        self._flying = []
-        self._tell()
-        kept = self.durable.certificate
-        if kept is not None and (self.shown is None or self.shown.height < kept.height):
-            self.shown = kept
-
-    def release(self) -> bool:
-        """Hand out waiting effects if nothing is left to write. Returns True if there were any."""
-        waiting, self._gathering = self._gathering, []
-        self._effects += waiting
-        return bool(waiting)
-
-    def take(self) -> list[Effect]:
-        """Return the effects that the shell has to carry out now, each once."""
-        effects, self._effects = self._effects, []
-        return effects
-
-    def _tell(self) -> None:
-        newest = None
-        kept = 0 if self.durable.certificate is None else self.durable.certificate.height
-        while self._assembled:
-            certificate, waits, signed = self._assembled[0]
-            if certificate.height > (kept if waits else self.durable.height):
-                break
-            if signed and certificate.height > self.durable.signed_height:
-                break
-            newest = certificate
-            self._assembled.popleft()
-        if newest is not None:
-            self.shown = newest
-            self._effects.append(Certified(Height(newest.height)))
 
 
 # Pages of the state tree are written long after they changed, and a few at a time.

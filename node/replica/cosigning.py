@@ -26,10 +26,12 @@ from ledger.checkpoints import (
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.types import Height, NodeId
-from node.replica.chain import Appended, Chain, Reached, WriteBuffer
+from node.replica.chain import Appended, Chain
+from node.replica.effect_queue import Reached
 from node.replica.evidence import EvidenceLog
 from node.replica.messages import COSIGNATURES_MAX, Cosignatures
 from node.replica.ports import Alarm, Outside, SignatureJob
+from node.replica.write_buffer import WriteBuffer
 
 # From signatures to certificates: each node assembles its own, so no leader can withhold one.
 #

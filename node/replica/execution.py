@@ -19,10 +19,11 @@ from ledger.errors import Malformed
 from ledger.types import Height, NodeId
 from node.replica import ports
 from node.replica.catching_up import CatchingUp, ProvedBlock
-from node.replica.chain import Appended, Chain, WriteBuffer
+from node.replica.chain import Appended, Chain
 from node.replica.cosigning import Cosigning
 from node.replica.errors import LedgerDiverged
 from node.replica.intake import Intake
+from node.replica.write_buffer import WriteBuffer
 
 # Membership follows the executed blocks. A node that left is still served for a while.
 #

@@ -17,12 +17,14 @@ from ledger import store_keys
 from ledger.genesis import GenesisFile
 from ledger.types import Height, NodeId
 from node.replica.catching_up import CatchingUp, Contradicted, ProvedBlock
-from node.replica.chain import Chain, NonceFilter, WriteBuffer
+from node.replica.chain import Chain
 from node.replica.errors import LedgerDiverged
 from node.replica.execution import execute_proved
 from node.replica.intake import Intake
 from node.replica.messages import BlocksWanted, CertifiedBlocks
+from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import Outside
+from node.replica.write_buffer import WriteBuffer
 
 REMOVED_AT_ONCE = 1_000
 """Values of the older state that one tick removes at the end, in a few milliseconds."""

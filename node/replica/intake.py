@@ -28,7 +28,8 @@ from ledger.bounded import Shares
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from ledger.types import LeafIndex, NodeId
 from node.replica import ports
-from node.replica.chain import Appended, Chain, Outgoing
+from node.replica.chain import Appended, Chain
+from node.replica.effect_queue import Outgoing
 from node.replica.messages import FORWARD_RECORDS_MAX, Forward, ForwardRefused, PeerMessage
 from node.replica.ports import AttachmentJob, Job, Sender, SignatureJob
 from node.replica.settings import IntakeLimits, QueueLimits

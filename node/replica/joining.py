@@ -79,9 +79,10 @@ from ledger.tree import (
     parse_list_head,
 )
 from ledger.types import Hash, Height, LeafIndex, Natural, TreeSize
-from node.replica.chain import WriteBuffer, marks
+from node.replica.chain import marks
 from node.replica.ports import SignatureChecker, StoreReader
 from node.replica.raft import RaftLog
+from node.replica.write_buffer import WriteBuffer
 
 REPLAYED_MS = SETTINGS["record-window-ms"].greatest + SETTINGS["record-skew-ms"].greatest
 """Time after which a record that a block holds cannot come again: its own window has ended."""

@@ -29,7 +29,8 @@ its methods, then takes its effects with `effects()` and carries them out. Nothi
 | `KeySpent`    | mark it beside the key, for every later start                                  |
 
 `Settled`, `Executed` and `Certified` report only blocks that are durable on this node. Their
-signatures are durable at the signers, and here with the next batch (`node.replica.chain.Outgoing`).
+signatures are durable at the signers, and here with the next batch
+(`node.replica.effect_queue.Outgoing`).
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -18,11 +18,12 @@ from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import entry_hash, proposal_statement, term_statement
 from ledger.types import NodeId
-from node.replica.chain import Chain, WriteBuffer
+from node.replica.chain import Chain
 from node.replica.cosigning import UNCERTIFIED_BLOCKS_MAX, Cosigning
 from node.replica.errors import StoreCorrupt
 from node.replica.intake import Intake
 from node.replica.ports import Clock, Outside, StoreReader
+from node.replica.write_buffer import WriteBuffer
 
 FUTURE_MS_MAX = 2_000
 """Limit by which an entry's or a candidate's clock may be ahead of this node's, in milliseconds."""

@@ -30,8 +30,9 @@ from ledger.records import Record
 from ledger.types import Height, NodeId
 from node.replica import ports
 from node.replica.catching_up import BlockServer, CatchingUp, Contradicted, ProvedBlock
-from node.replica.chain import Chain, NonceFilter, Outgoing, WriteBuffer
+from node.replica.chain import Chain
 from node.replica.cosigning import Cosigning
+from node.replica.effect_queue import Outgoing
 from node.replica.errors import JoinedAstray
 from node.replica.evidence import of_consensus
 from node.replica.execution import Execution, Membership
@@ -50,10 +51,12 @@ from node.replica.messages import (
     Remembered,
     is_known_to,
 )
+from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import BarrierReady
 from node.replica.raft import KeptEntries, NodeProposals, Proposer, RaftLog
 from node.replica.settings import ReplicaSettings
 from node.replica.standing import Asking, PeerMemory, Standing, at_start, is_harmless, promises
+from node.replica.write_buffer import WriteBuffer
 
 # Linearizable reads under way. A confirmed read waits until its index is executed and durable.
 #

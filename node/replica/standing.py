@@ -38,9 +38,9 @@ from ledger.checkpoints import SignedCheckpoint
 from ledger.codec import Decoder, encode
 from ledger.types import NodeId
 from node.replica import ports
-from node.replica.chain import WriteBuffer
 from node.replica.messages import CertificateNews, Cosignatures, Remembered
 from node.replica.ports import StoreReader
+from node.replica.write_buffer import WriteBuffer
 
 # This node remembers each peer's promises: its last vote, acknowledgement and signature.
 #

@@ -10,7 +10,7 @@ from node.runtime.notifier import Notifier
 from node.runtime.store_writer import StoreWriter
 from node.runtime.transport import ReplicaTransport
 from node.shell.checking import Checker, Results
-from node.shell.watching import Alarms
+from node.system.alarms import Alarms
 
 
 class EffectExecutor:

@@ -47,13 +47,10 @@ from node.shell.identity import (
     load_genesis,
 )
 from node.shell.store import kept_nonces
-from node.shell.store.leveldb import (
-    LevelStore,
-    StateView,
-    WatermarkFile,
-    open_node_store,
-)
-from node.shell.watching import Alarms, Watch
+from node.shell.store.leveldb import LevelStore, StateView, open_node_store
+from node.shell.watching import Watch
+from node.storage.watermark import WatermarkFile
+from node.system.alarms import Alarms
 
 CONTINUATION = "continuation"
 """The method of `node.shell.continued`."""

@@ -6,7 +6,9 @@ from functools import partial
 
 from node.replica.ports import Batch
 from node.runtime.metrics import Metrics
-from node.shell.store.leveldb import BatchWriter, LevelStore, WatermarkFile
+from node.shell.store.leveldb import LevelStore
+from node.storage.batch_writer import BatchWriter
+from node.storage.watermark import WatermarkFile
 
 PREPARED_KEYS_MAX = 128
 """Largest batch, in keys, that the event loop prepares. The writer thread prepares larger ones."""

@@ -8,6 +8,7 @@ from functools import partial
 from itertools import chain
 
 from node.config import Config, load_guest
+from node.credentials.record_signer import Author
 from node.errors import Unavailable
 from node.exchange.approvals import Approver
 from node.exchange.asking import ANSWERS, ASK, PersonsQuestions
@@ -36,7 +37,7 @@ from node.shell.announcing import announce
 from node.shell.continued import serve_continuation, watch_continuation
 from node.shell.fetching import BLOCKS, Fetching
 from node.shell.files import private_folder
-from node.shell.identity import Author, load_identity
+from node.shell.identity import load_identity
 from node.shell.joining import States
 from node.shell.store.leveldb import LevelStore
 from node.shell.tallying import Tallies

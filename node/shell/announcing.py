@@ -9,9 +9,9 @@ from contracts.consortium import node as state_of
 from contracts.keys import NodeMove
 from contracts.state import View
 from node.config import Config
+from node.credentials.record_signer import Author, Draft
 from node.replica.ports import Rejected
 from node.runtime.node import Node
-from node.shell.identity import Author, Draft
 
 TIMEOUT_S = 30.0
 PAUSE_S, PAUSE_MAX_S = 10.0, 3_600.0

@@ -28,7 +28,6 @@ from node.peers.handshake import SOFTWARE
 from node.peers.one_shot import ask_stranger
 from node.peers.routes import Names
 from node.peers.rpc import OneQuestion, RpcHandler
-from node.replica.chain import WriteBuffer
 from node.replica.joining import (
     OFFER,
     ROWS,
@@ -40,6 +39,7 @@ from node.replica.joining import (
     check_offer,
     clear,
 )
+from node.replica.write_buffer import WriteBuffer
 from node.runtime.node import Node
 from node.shell.fetching import addresses_outside
 from node.shell.identity import load_genesis, load_identity

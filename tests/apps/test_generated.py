@@ -17,7 +17,7 @@ from concordat_client import Answer, Client
 from machine import needs_file
 
 from apps.developing import PURPOSE, Developing, developing
-from node.http.tokens import ROLES
+from node.credentials.roles import ROLES
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]
 

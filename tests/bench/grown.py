@@ -30,9 +30,11 @@ from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature
 from ledger.records import parse_record
 from ledger.tree import leaf_hash
 from ledger.types import Height
-from node.replica.chain import READ_AT_ONCE, Chain, NonceFilter, WriteBuffer
+from node.replica.chain import Chain
+from node.replica.nonce_filter import READ_AT_ONCE, NonceFilter
 from node.replica.raft import RaftLog
 from node.replica.settings import ReplicaSettings
+from node.replica.write_buffer import WriteBuffer
 from node.shell.identity import load_genesis, load_identity
 from node.shell.store import kept_nonces
 from node.shell.store.leveldb import LevelStore

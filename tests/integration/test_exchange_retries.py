@@ -13,6 +13,7 @@ from test_large import fill, names_of
 from contracts.exchanges import Void, opens
 from contracts.grants import GrantDecision, grant
 from ledger import store_keys
+from node.credentials.record_signer import Draft
 from node.exchange import idempotency_store
 from node.exchange.consumer import Received, Wanted
 from node.exchange.errors import ExchangeRefused
@@ -21,7 +22,6 @@ from node.exchange.retries import OtherContent, Retries
 from node.http.app import make_app
 from node.peers import rpc
 from node.replica.ports import Accepted
-from node.shell.identity import Draft
 
 pytestmark = pytest.mark.slow
 

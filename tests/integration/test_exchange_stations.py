@@ -14,9 +14,10 @@ from node.console.questions import KnownQuestions
 from node.console.sessions import Sessions
 from node.console.visit import Visit
 from node.console.words import Words
+from node.credentials.roles import Role
 from node.exchange.consumer import Wanted
 from node.http.exchanges import requested
-from node.http.tokens import Role, Token
+from node.http.tokens import Token
 
 
 def test_the_end_of_an_exchange_is_found_within_limits(

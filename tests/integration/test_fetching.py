@@ -11,6 +11,7 @@ from test_retries import DOCUMENT, DRAFT, STEWARD, found
 from contracts.catalog import DatasetOffer
 from contracts.consortium import nodes
 from node.config import load_config
+from node.credentials.record_signer import Draft
 from node.http.service import Service
 from node.operator.renewal import replace_identity
 from node.peers.routes import OTHER_KEY
@@ -19,7 +20,6 @@ from node.replica.messages import BlocksWanted
 from node.replica.standing import Standing
 from node.server.wiring import running
 from node.shell import fetching
-from node.shell.identity import Draft
 
 NOBODY = "127.0.0.1:9"
 """An address where nobody listens."""

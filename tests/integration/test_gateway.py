@@ -33,6 +33,7 @@ from ledger.records import RecordLeaf, assemble_record, parse_leaf
 from ledger.statements import exchange_request_statement
 from ledger.types import LeafIndex
 from node.config import load_config
+from node.credentials.record_signer import Draft
 from node.errors import Unavailable
 from node.exchange.batcher import ReceiptTerms
 from node.exchange.consumer import Received, Wanted
@@ -51,7 +52,6 @@ from node.peers.rpc import Part, RpcError, RpcServer
 from node.replica.ports import Rejected
 from node.runtime.node import Unknown
 from node.server.wiring import running
-from node.shell.identity import Draft
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ROWS = 9_000

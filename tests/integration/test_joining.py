@@ -13,9 +13,10 @@ from test_retries import found
 from ledger.records import parse_leaf
 from ledger.store_keys import find_header, read_leaf
 from node.config import Config, load_config
+from node.credentials.roles import Role
 from node.http.server import AppServer
 from node.http.service import Service
-from node.http.tokens import Role, Tokens
+from node.http.tokens import Tokens
 from node.server.main import listen
 from node.server.wiring import running
 from node.shell import joining

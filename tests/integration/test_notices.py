@@ -32,6 +32,7 @@ from node.console import notices, open_grants, questions
 from node.console.notices import ANNOUNCED_FILE, LOOKS_MISSED, Notices
 from node.console.open_grants import OpenGrants
 from node.console.questions import KnownQuestions
+from node.credentials.record_signer import Draft
 from node.errors import Unavailable
 from node.exchange.asking import TOPIC
 from node.http.reading import snapshot_of
@@ -39,7 +40,6 @@ from node.http.service import Service
 from node.replica.ports import Accepted
 from node.server.wiring import running
 from node.shell import mailing
-from node.shell.identity import Draft
 
 TO = "stewards@registry.example"
 

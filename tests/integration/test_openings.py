@@ -12,8 +12,8 @@ from audit.openings import Opening, parse_openings
 from audit.subjects import Recount, recount
 from contracts.grants import GrantAmend, GrantApprove, grant, tags_key
 from contracts.limits import Limits
+from node.credentials.roles import Role
 from node.http.app import make_app
-from node.http.tokens import Role
 
 pytestmark = pytest.mark.slow
 

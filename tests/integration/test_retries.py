@@ -15,6 +15,7 @@ from ledger.codec import encode
 from ledger.genesis import FounderSignature, Genesis, GenesisFile
 from ledger.statements import genesis_statement
 from node.config import load_config
+from node.credentials.record_signer import Author, Draft
 from node.http.models import Written
 from node.http.service import Service
 from node.http.tokens import Token
@@ -23,7 +24,7 @@ from node.operator.setup import init_node
 from node.replica import ports
 from node.runtime.node import Unknown
 from node.server.wiring import running
-from node.shell.identity import Author, Draft, load_identity
+from node.shell.identity import load_identity
 
 pytestmark = pytest.mark.slow
 

@@ -11,9 +11,9 @@ from structlog.testing import capture_logs
 from test_retries import DRAFT, a_node
 
 from contracts.catalog import DatasetOffer
+from node.credentials.record_signer import Draft
 from node.errors import InternalFault
 from node.http.service import Service
-from node.shell.identity import Draft
 from node.shell.logs import LINES_A_MINUTE
 
 

@@ -12,8 +12,8 @@ from ledger.blocks import parse_block_header
 from ledger.checkpoints import parse_certificate
 from ledger.errors import LedgerError, Malformed
 from ledger.types import LeafIndex
-from node.replica.chain import WriteBuffer
 from node.replica.joining import Joining, Offer, Row, StateSource, check_offer, clear
+from node.replica.write_buffer import WriteBuffer
 from sim.clients import EXPIRING, dataset_record
 from sim.ledgers import check_acknowledged, check_ledgers
 from sim.test_membership import alive, decide, leader, settled, started

@@ -31,7 +31,7 @@ from node.replica.messages import CertificateWanted
 from node.replica.settings import ReplicaSettings
 from node.replica.standing import Standing
 from node.shell.checking import check_all
-from node.shell.store.leveldb import check_not_behind
+from node.storage.watermark import check_not_behind
 from sim.bounds import check_bounds, check_intake
 from sim.disk import Disk
 from sim.electorate import Electorate, is_gone

@@ -20,7 +20,7 @@ import structlog
 
 from contracts.machine import parse_tip
 from ledger import store_keys
-from node.replica.chain import NonceFilter
+from node.replica.nonce_filter import NonceFilter
 from node.shell.store.leveldb import LevelStore
 
 FORMAT = b"concordat-nonces/1 %d " % sys.hash_info.modulus

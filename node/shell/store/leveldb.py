@@ -6,20 +6,13 @@ leave a store that does not open, so every write is synced. A write that a power
 cut off before LevelDB sees it (`node.shell.store.torn_end`).
 """
 
-import asyncio
-import os
 import re
-import struct
-import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
 from dataclasses import asdict
 from functools import partial
-from hashlib import sha256
 from pathlib import Path
-from queue import SimpleQueue
-from threading import Condition, Lock
 from typing import Any
 
 import structlog
@@ -29,13 +22,13 @@ from ledger import store_keys
 from ledger.store_keys import read_leaf
 from ledger.tree import NodeReader, TileRoots, node_reader
 from ledger.types import TreeSize
-from node.errors import IdentityInvalid, StoreBehind, StoreInUse, StoreMissing, Unavailable
-from node.replica.errors import NodeError, StoreCorrupt
-from node.replica.ports import Alarm, Batch, StoreReader, Watermark
+from node.errors import StoreInUse, StoreMissing, Unavailable
+from node.replica.errors import StoreCorrupt
+from node.replica.ports import Batch, StoreReader, Watermark
 from node.replica.raft import read_hard_state
 from node.shell.files import give_owner, private_folder, remedy_of, unavailable
 from node.shell.store.torn_end import cut_torn_end
-from node.shell.watching import Alarms
+from node.storage.watermark import WatermarkFile, check_not_behind
 
 # The watermark: progress behind which this node must not fall. It is a small file beside the node's
 # keys, outside every backup.
@@ -47,70 +40,6 @@ from node.shell.watching import Alarms
 #
 # It is written after a batch is durable and not synced. So it may be behind the store, never ahead
 # of it.
-
-_BODY_BYTES = 24 + 33
-_NUMBERS = struct.Struct(">QQQ")
-_SLOT_BYTES = 32 + _BODY_BYTES
-_NOTHING = Watermark(batch_number=0, term=0, vote=None, signed_height=0)
-
-
-class WatermarkFile:
-    """The watermark's file, opened once. Of its two slots the newer whole one counts.
-
-    A slot is SHA-256 of the rest ‖ batch number ‖ term ‖ signed height (8 bytes each) ‖ vote (33).
-    Raises IdentityInvalid if others may read it.
-    """
-
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        try:
-            self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-            give_owner(path, like=path.parent)
-        except OSError as error:
-            raise unavailable(error, path) from None
-        if os.fstat(self._file).st_mode & 0o077:
-            os.close(self._file)
-            raise IdentityInvalid(f"{path} can be read by others", remedy=f"chmod 600 {path}")
-
-    def read(self) -> Watermark:
-        """Return the newest whole mark, or one of zeros if there is none."""
-        content = os.pread(self._file, 2 * _SLOT_BYTES, 0)
-        slots = [content[:_SLOT_BYTES], content[_SLOT_BYTES:]]
-        marks = [mark for mark in map(_parse, slots) if mark is not None]
-        return max(marks, key=lambda mark: mark.batch_number, default=_NOTHING)
-
-    def write(self, mark: Watermark) -> None:
-        """Replace the older slot. Raises Unavailable."""
-        vote = bytes(33) if mark.vote is None else b"\x01" + mark.vote
-        body = _NUMBERS.pack(mark.batch_number, mark.term, mark.signed_height) + vote
-        slot = sha256(body).digest() + body
-        try:
-            os.pwrite(self._file, slot, (mark.batch_number % 2) * _SLOT_BYTES)
-        except OSError as error:
-            raise unavailable(error, self._path) from None
-
-    def close(self) -> None:
-        """Close the file."""
-        os.close(self._file)
-
-
-def check_not_behind(mark: Watermark, *, batch_number: int, term: int, signed_height: int) -> None:
-    """Check that a store is at least as new as the mark. Raises StoreBehind."""
-    if batch_number < mark.batch_number or term < mark.term or signed_height < mark.signed_height:
-        raise StoreBehind(
-            f"the store ends with batch {batch_number}, term {term}, checkpoint {signed_height}; "
-            f"this node had reached batch {mark.batch_number}, term {mark.term}, "
-            f"checkpoint {mark.signed_height}"
-        )
-
-
-def _parse(slot: bytes) -> Watermark | None:
-    if len(slot) != _SLOT_BYTES or sha256(slot[32:]).digest() != slot[:32]:
-        return None
-    body = slot[32:]
-    batch_number, term, signed_height = _NUMBERS.unpack_from(body)
-    vote = body[25:] if body[24] else None
-    return Watermark(batch_number, term, vote, signed_height)
 
 
 WRITE_BUFFER_BYTES = 16 * 1024 * 1024
@@ -404,92 +333,6 @@ def unread(
 # slow, go to a thread of their own. Meanwhile the loop receives, answers, and notices that the disk
 # stalls.
 
-Done = Callable[[int, BaseException | None], None]
-
-QUICK_S = 0.002
-"""Usual duration of writes, in seconds, from which on the loop does not wait for them.
-
-If syncs take about 1 ms, a single exchange is 3 % faster than with a limit of 1 ms.
-"""
-
-REMEMBERED = 8
-"""Number of last writes that determine the usual duration, roughly. One stall outweighs many."""
-
-
-class BatchWriter:
-    """A writer of batches, on the loop or in a thread, which ends with `close` or the process."""
-
-    def __init__(self) -> None:
-        self._writes: SimpleQueue[tuple[int, Callable[[], None]] | None] = SimpleQueue()
-        self._begun: tuple[int, Callable[[], None], bool] | None = None
-        self._usual_s = 0.0
-        self._thread: threading.Thread | None = None
-        self._done: Done | None = None
-
-    def start(self, loop: asyncio.AbstractEventLoop, done: Done) -> None:
-        """Start the thread.
-
-        done(number, error): called on the loop after each write. error: None if the batch is
-        durable. After an error nothing more is written.
-        """
-        self._done = done
-        self._thread = threading.Thread(
-            target=self._work, args=(loop, done), name="store", daemon=True
-        )
-        self._thread.start()
-
-    def begin(self, number: int, write: Callable[[], None], *, small: bool = False) -> None:
-        """Take the next batch, which `go` writes. The one before has to be finished.
-
-        number: the batch's. write(): synced, all or nothing. small: the loop may wait for it.
-        """
-        self._begun = (number, write, small)
-
-    def go(self) -> bool:
-        """Write the batch that `begin` took, if any. Returns True if it is written already.
-
-        Call it once all that does not depend on the batch has been sent: a thread that begins to
-        write competes with the loop for the interpreter.
-        """
-        if self._begun is None:
-            return False
-        (number, write, small), self._begun = self._begun, None
-        if not small or self._usual_s >= QUICK_S:
-            self._writes.put((number, write))
-            return False
-        assert self._done is not None, "the writer has been started"
-        self._done(number, self._write(write))
-        return True
-
-    def close(self) -> None:
-        """Wait until the write under way has ended."""
-        if self._thread is not None:
-            self._writes.put(None)
-            self._thread.join()
-
-    def _write(self, write: Callable[[], None]) -> BaseException | None:
-        """Do a write. Returns its error, which ends the node, or None."""
-        began_s = time.perf_counter()
-        try:
-            write()
-        except BaseException as failure:  # noqa: BLE001 - the node ends by it
-            return failure
-        self._usual_s += (time.perf_counter() - began_s - self._usual_s) / REMEMBERED
-        return None
-
-    def _work(self, loop: asyncio.AbstractEventLoop, done: Done) -> None:
-        error: BaseException | None = None
-        while error is None:
-            wanted = self._writes.get()
-            if wanted is None:
-                return
-            number, write = wanted
-            error = self._write(write)
-            try:
-                loop.call_soon_threadsafe(done, number, error)
-            except RuntimeError:  # the loop has ended, and so has the node
-                return
-
 
 # The ledger in a store, for reading: its state and its Merkle tree.
 #
@@ -568,233 +411,3 @@ def check_store(mark: Watermark, store: LevelStore) -> None:
 # one the store is opened anew before the next. That cuts off the torn end, and puts the log's
 # content into a new file, synced. While the disk has no room for this, writes are refused and reads
 # go on. The ledger's own store is not mended: there a failed write ends the node.
-
-
-PAGE_KEYS = 10_000
-"""Keys that a scan reads at a time. Between two pages the store may be opened anew."""
-
-ROOM_BYTES = 256 * 1024
-"""Room on the disk for opening the store anew, beside the size of its logs, in bytes."""
-
-
-class SideStore:
-    """A store of keys and values. Safe from any thread; blocking.
-
-    Every write is synced, all or nothing. Invariant: nothing is written behind a write that failed.
-    """
-
-    def __init__(
-        self, path: Path, *, if_damaged: str, alarms: Alarms | None = None, **options: Any
-    ) -> None:
-        """Open or create the store, for the node's user alone.
-
-        if_damaged: remedy for a damaged store. options: LevelDB's. Raises StoreInUse, StoreCorrupt,
-        Unavailable.
-        """
-        self.path = path
-        self._alarms = alarms or Alarms()
-        self._options = {"if_damaged": if_damaged, **options}
-        self._db: Any = open_database(path, **self._options)
-        self._opened = 0
-        self._writing = Lock()
-        self._changed = Condition()
-        self._users = 0
-        self._replacing = False
-        self._failed = False
-
-    @property
-    def failed(self) -> bool:
-        """True if the last write failed. Then the next may fail too."""
-        return self._failed
-
-    def get(self, key: bytes) -> bytes | None:
-        """Return the value at `key`, or None. Raises Unavailable, StoreCorrupt."""
-        with self._used() as database:
-            value: bytes | None = database.get(key)
-            return value
-
-    def as_now(self) -> Callable[[bytes], bytes | None]:
-        """Return a function that gets values as they are now, without later writes.
-
-        It raises Unavailable once the store was opened anew.
-        """
-        with self._used() as database:
-            taken, opened = database.snapshot(), self._opened
-
-        def get(key: bytes) -> bytes | None:
-            with self._used():
-                if opened != self._opened:
-                    raise Unavailable(f"{self.path} was opened anew")
-                value: bytes | None = taken.get(key)
-                return value
-
-        return get
-
-    def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the keys with this prefix, in order, with their values.
-
-        Of later writes it may see some.
-        """
-        return self._pages(prefix, None, values=True)
-
-    def keys(self, prefix: bytes, *, after: bytes | None = None) -> Iterator[bytes]:
-        """Yield the keys with this prefix, in order. after: key behind which to begin."""
-        return (key for key, _ in self._pages(prefix, after, values=False))
-
-    def write(self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes] = ()) -> None:
-        """Write all of it, durable on return. Raises Unavailable, and then nothing is written."""
-        self.prepare(puts, deletes)()
-
-    def prepare(
-        self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes] = ()
-    ) -> Callable[[], None]:
-        """Return a function that does the write, to call once, from any thread.
-
-        It raises as `write` does. LevelDB releases the interpreter's lock for every key that it
-        gets. So prepare many keys where nothing else runs.
-        """
-        deletes = tuple(deletes)
-        opened = self._opened
-        prepared = None if self._failed else self._batch(puts, deletes)
-
-        def write() -> None:
-            with self._writing:
-                self._mend()
-                batch = prepared
-                if batch is None or opened != self._opened:
-                    batch = self._batch(puts, deletes)
-                try:
-                    batch.write()
-                except FAILURES as error:
-                    raise self._refused(error) from None
-
-        return write
-
-    async def ready(self) -> None:
-        """Open the store anew in a thread, if a write failed. Raises Unavailable if it cannot.
-
-        Await it before reads on the event loop, which would otherwise wait for that.
-        """
-        if self._failed:
-            await asyncio.to_thread(self.write, {})
-
-    def close(self) -> None:
-        """Close the store once writes and reads under way have ended."""
-        with self._writing, self._replaced():
-            if self._db is not None:
-                self._db.close()
-
-    # Users and their replacement.
-
-    @contextmanager
-    def _used(self) -> Iterator[Any]:
-        """Give the open database, which stays open meanwhile. Raises Unavailable, StoreCorrupt."""
-        with self._changed:
-            while self._replacing:
-                self._changed.wait()
-            if self._db is None:
-                self._db = self._open()
-            self._users += 1
-        try:
-            yield self._db
-        except FAILURES as error:
-            remedy = self._options["if_damaged"]
-            raise unread(error, str(self.path), if_damaged=remedy) from None
-        finally:
-            with self._changed:
-                self._users -= 1
-                if self._replacing:
-                    self._changed.notify_all()
-
-    @contextmanager
-    def _replaced(self) -> Iterator[None]:
-        """Wait until nobody uses the database, and keep new users out."""
-        with self._changed:
-            self._replacing = True
-            self._changed.wait_for(lambda: not self._users)
-        try:
-            yield
-        finally:
-            with self._changed:
-                self._replacing = False
-                self._changed.notify_all()
-
-    def _batch(self, puts: Mapping[bytes, bytes], deletes: Iterable[bytes]) -> Any:
-        with self._used() as database:
-            batch = database.write_batch(sync=True)
-            for key, value in puts.items():
-                batch.put(key, value)
-            for key in deletes:
-                batch.delete(key)
-            return batch
-
-    def _pages(
-        self, prefix: bytes, last: bytes | None, *, values: bool
-    ) -> Iterator[tuple[bytes, bytes]]:
-        while True:
-            page: list[tuple[bytes, bytes]] = []
-            with self._used() as database:
-                start = prefix if last is None else last + b"\x00"
-                with database.raw_iterator() as found:
-                    found.seek(start)
-                    while len(page) < PAGE_KEYS and found.valid():
-                        key = found.key()
-                        if not key.startswith(prefix):
-                            break
-                        page.append((key, found.value() if values else b""))
-                        found.next()
-            yield from page
-            if len(page) < PAGE_KEYS:
-                return
-            last = page[-1][0]
-
-    # Failures.
-
-    def _mend(self) -> None:
-        if not self._failed:
-            return
-        try:
-            self._make_sure_of_room()
-            with self._replaced():
-                if self._db is not None:
-                    self._db.close()
-                    self._db = None
-                self._db = self._open()
-        except OSError as error:
-            raise self._refused(error) from None
-        except NodeError as error:
-            self._say(error)
-            raise
-        self._failed = False
-        self._alarms.is_over("disk-unavailable", about=str(self.path))
-
-    def _open(self) -> Any:
-        self._opened += 1
-        return open_database(self.path, **self._options)
-
-    def _make_sure_of_room(self) -> None:
-        """Check that the disk has room to write the logs' content again. Raises OSError if not."""
-        room = self.path / "room"
-        size = ROOM_BYTES + sum(log.stat().st_size for log in self.path.glob("*.log"))
-        try:
-            with room.open("wb") as file:
-                file.write(bytes(size))
-                file.flush()
-                os.fsync(file.fileno())
-        finally:
-            room.unlink(missing_ok=True)
-
-    def _refused(self, error: Exception) -> Unavailable:
-        """Mark the store as one to open anew. Returns the error."""
-        self._failed = True
-        known = (
-            unavailable(error, self.path)
-            if isinstance(error, OSError) and error.errno
-            else Unavailable(f"{self.path}: {said(error)}", remedy=remedy_of(said(error)))
-        )
-        self._say(known)
-        return known
-
-    def _say(self, error: NodeError) -> None:
-        detail = f"{error}. {error.remedy}"
-        self._alarms.stands(Alarm("disk-unavailable", detail), about=str(self.path))

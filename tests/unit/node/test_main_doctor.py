@@ -23,7 +23,8 @@ from node.peers.frames import REQUEST, Chunk, Ended, FrameType, Hello, frame_of,
 from node.peers.tls import make_context
 from node.replica.ports import Watermark
 from node.shell.identity import load_genesis, load_identity
-from node.shell.store.leveldb import LevelStore, WatermarkFile
+from node.shell.store.leveldb import LevelStore
+from node.storage.watermark import WatermarkFile
 
 SOURCE = '\n[sources.x]\ndataset = "x"\n'
 

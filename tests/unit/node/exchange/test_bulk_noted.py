@@ -14,11 +14,12 @@ from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.codec import encode
 from ledger.types import Height, LeafIndex
+from node.credentials.record_signer import Author, Draft
 from node.exchange.batcher import ACTOR
 from node.exchange.bulk import Bulk
 from node.exchange.journal import Journal
 from node.runtime.notifier import Notifier
-from node.shell.identity import Author, Draft, create_identity
+from node.shell.identity import create_identity
 
 ZERO = bytes(32)
 

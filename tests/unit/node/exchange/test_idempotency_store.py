@@ -14,7 +14,7 @@ from node.exchange.release_fetcher import Attempt
 from node.exchange.spool import Spool
 from node.operator.setup import init_node
 from node.shell.identity import load_identity
-from node.shell.watching import Alarms
+from node.system.alarms import Alarms
 
 CHUNKS = 12
 

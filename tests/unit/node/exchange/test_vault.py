@@ -23,7 +23,7 @@ from node.exchange.vault import (
 )
 from node.replica.errors import StoreCorrupt
 from node.shell.identity import create_identity
-from node.shell.watching import Alarms
+from node.system.alarms import Alarms
 
 SEED = bytes(range(32))
 KEY = TagKey(b"g" * 32, 1, VrfKey(SEED))

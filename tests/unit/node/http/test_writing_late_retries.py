@@ -9,11 +9,12 @@ from builders import START_MS
 
 from contracts.grants import GrantApprove
 from ledger.records import Record
+from node.credentials.record_signer import VALID_MS, Author
 from node.http.models import Written
 from node.http.tokens import Token
 from node.http.writing import WriteOptions, write
 from node.replica.ports import Accepted, Rejected
-from node.shell.identity import VALID_MS, Author, create_identity
+from node.shell.identity import create_identity
 
 STEWARD = Token("desk", "steward", "", 2**62)
 

@@ -35,8 +35,9 @@ from node.replica.errors import StoreCorrupt
 from node.replica.ports import Batch, Watermark
 from node.runtime.node import Node
 from node.shell.identity import load_genesis, load_identity, mark_spent, read_spent
-from node.shell.store.leveldb import LevelStore, WatermarkFile
-from node.shell.watching import Alarms
+from node.shell.store.leveldb import LevelStore
+from node.storage.watermark import WatermarkFile
+from node.system.alarms import Alarms
 
 
 @pytest.fixture

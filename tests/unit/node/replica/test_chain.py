@@ -10,9 +10,11 @@ from builders import START_MS, Consortium
 from recorded import Recorder, dataset, grant_request
 
 from contracts.grants import GrantApprove
-from node.replica.chain import Chain, LedgerClock, NonceFilter, WriteBuffer
+from node.replica.chain import Chain, LedgerClock
 from node.replica.errors import StoreCorrupt
+from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import Accepted, Rejected
+from node.replica.write_buffer import WriteBuffer
 from node.shell.store.leveldb import LevelStore
 
 NOW_MS = 1_700_000_000_000

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from ledger import store_keys
-from node.replica.chain import READ_AT_ONCE, NonceFilter
+from node.replica.nonce_filter import READ_AT_ONCE, NonceFilter
 
 
 class Stored:

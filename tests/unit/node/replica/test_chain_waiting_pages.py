@@ -8,7 +8,8 @@ import pytest
 from ledger import store_keys
 from ledger.state_tree import StateTree
 from ledger.types import Height
-from node.replica.chain import LEAVING, WaitingPages, WriteBuffer
+from node.replica.chain import LEAVING, WaitingPages
+from node.replica.write_buffer import WriteBuffer
 
 
 class Stored(dict[bytes, bytes]):

@@ -14,7 +14,7 @@ from contracts.questions import QuestionAnswer
 from ledger.records import assemble_record, parse_record
 from ledger.types import NodeId
 from node.replica import ports
-from node.replica.chain import Outgoing, Reached
+from node.replica.effect_queue import Outgoing, Reached
 from node.replica.intake import Intake
 from node.replica.messages import ForwardRefused
 from node.replica.settings import IntakeLimits, QueueLimits

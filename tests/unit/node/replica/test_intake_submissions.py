@@ -6,9 +6,9 @@ from recorded import dataset
 
 from contracts.machine import candidate
 from ledger.types import NodeId
-from node.replica.chain import WriteBuffer
 from node.replica.intake import KEPT_TICKS, LOOK_TICKS, Queue, Verification, Waiting, chunks
 from node.replica.settings import QueueLimits
+from node.replica.write_buffer import WriteBuffer
 
 CONSORTIUM = Consortium()
 ONE, OTHER = NodeId(b"1" * 32), NodeId(b"2" * 32)

@@ -6,9 +6,9 @@ from consensus import messages
 from ledger import store_keys
 from ledger.checkpoints import SignedCheckpoint
 from node.replica import ports
-from node.replica.chain import WriteBuffer
 from node.replica.messages import Remembered
 from node.replica.standing import KEPT_TICKS, PeerMemory
+from node.replica.write_buffer import WriteBuffer
 
 PEER, OTHER = b"p" * 32, b"q" * 32
 HASH = bytes(32)

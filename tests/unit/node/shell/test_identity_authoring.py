@@ -10,16 +10,15 @@ from contracts.state import setting_key
 from ledger import store_keys
 from ledger.records import DOCUMENT_BYTES_MAX
 from ledger.signatures import verify
-from node.shell.identity import (
+from node.credentials.record_signer import (
     REMEMBERED_BYTES_MAX,
     VALID_MS,
     WINDOW_REMEMBERED_MS,
     Author,
     Draft,
-    Identity,
     KeyReused,
-    create_identity,
 )
+from node.shell.identity import Identity, create_identity
 
 
 class _Store:

@@ -10,7 +10,8 @@ from contracts.consortium import NodeState
 from contracts.state import node_key
 from ledger.codec import encode
 from node.peers import Missing, Peer
-from node.shell.watching import Alarms, Watch
+from node.shell.watching import Watch
+from node.system.alarms import Alarms
 
 OWN, ONE, TWO = (name * 32 for name in (b"o", b"1", b"2"))
 NOW_MS = 1_700_000_000_000

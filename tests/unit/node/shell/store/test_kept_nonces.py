@@ -7,7 +7,7 @@ import pytest
 from recorded import Recorder, dataset
 
 from ledger import store_keys
-from node.replica.chain import NonceFilter
+from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import Batch, Watermark
 from node.shell.store import kept_nonces
 from node.shell.store.kept_nonces import keep, kept

@@ -12,8 +12,8 @@ import pytest
 
 from node.errors import StoreInUse, Unavailable
 from node.replica.errors import StoreCorrupt
-from node.shell.store.leveldb import PAGE_KEYS, SideStore
-from node.shell.watching import Alarms
+from node.storage.side_store import PAGE_KEYS, SideStore
+from node.system.alarms import Alarms
 
 IF_DAMAGED = "Put a copy in its place."
 

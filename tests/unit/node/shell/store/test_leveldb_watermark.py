@@ -6,7 +6,7 @@ import pytest
 
 from node.errors import IdentityInvalid, StoreBehind, Unavailable
 from node.replica.ports import Watermark
-from node.shell.store.leveldb import WatermarkFile, check_not_behind
+from node.storage.watermark import WatermarkFile, check_not_behind
 
 
 def mark(number: int, *, vote: bytes | None = None) -> Watermark:

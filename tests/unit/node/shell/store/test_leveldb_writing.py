@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from node.shell.store.leveldb import REMEMBERED, BatchWriter
+from node.storage.batch_writer import REMEMBERED, BatchWriter
 
 
 class Answers:

@@ -1,0 +1,80 @@
+"""The watermark file, which detects a store that was rolled back or lost."""
+
+import os
+import struct
+from hashlib import sha256
+from pathlib import Path
+
+from node.errors import IdentityInvalid, StoreBehind
+from node.replica.ports import Watermark
+from node.shell.files import give_owner, unavailable
+
+_BODY_BYTES = 24 + 33
+
+
+_NUMBERS = struct.Struct(">QQQ")
+
+
+_SLOT_BYTES = 32 + _BODY_BYTES
+
+
+_NOTHING = Watermark(batch_number=0, term=0, vote=None, signed_height=0)
+
+
+class WatermarkFile:
+    """The watermark's file, opened once. Of its two slots the newer whole one counts.
+
+    A slot is SHA-256 of the rest ‖ batch number ‖ term ‖ signed height (8 bytes each) ‖ vote (33).
+    Raises IdentityInvalid if others may read it.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        try:
+            self._file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            give_owner(path, like=path.parent)
+        except OSError as error:
+            raise unavailable(error, path) from None
+        if os.fstat(self._file).st_mode & 0o077:
+            os.close(self._file)
+            raise IdentityInvalid(f"{path} can be read by others", remedy=f"chmod 600 {path}")
+
+    def read(self) -> Watermark:
+        """Return the newest whole mark, or one of zeros if there is none."""
+        content = os.pread(self._file, 2 * _SLOT_BYTES, 0)
+        slots = [content[:_SLOT_BYTES], content[_SLOT_BYTES:]]
+        marks = [mark for mark in map(_parse, slots) if mark is not None]
+        return max(marks, key=lambda mark: mark.batch_number, default=_NOTHING)
+
+    def write(self, mark: Watermark) -> None:
+        """Replace the older slot. Raises Unavailable."""
+        vote = bytes(33) if mark.vote is None else b"\x01" + mark.vote
+        body = _NUMBERS.pack(mark.batch_number, mark.term, mark.signed_height) + vote
+        slot = sha256(body).digest() + body
+        try:
+            os.pwrite(self._file, slot, (mark.batch_number % 2) * _SLOT_BYTES)
+        except OSError as error:
+            raise unavailable(error, self._path) from None
+
+    def close(self) -> None:
+        """Close the file."""
+        os.close(self._file)
+
+
+def check_not_behind(mark: Watermark, *, batch_number: int, term: int, signed_height: int) -> None:
+    """Check that a store is at least as new as the mark. Raises StoreBehind."""
+    if batch_number < mark.batch_number or term < mark.term or signed_height < mark.signed_height:
+        raise StoreBehind(
+            f"the store ends with batch {batch_number}, term {term}, checkpoint {signed_height}; "
+            f"this node had reached batch {mark.batch_number}, term {mark.term}, "
+            f"checkpoint {mark.signed_height}"
+        )
+
+
+def _parse(slot: bytes) -> Watermark | None:
+    if len(slot) != _SLOT_BYTES or sha256(slot[32:]).digest() != slot[:32]:
+        return None
+    body = slot[32:]
+    batch_number, term, signed_height = _NUMBERS.unpack_from(body)
+    vote = body[25:] if body[24] else None
+    return Watermark(batch_number, term, vote, signed_height)
