@@ -104,7 +104,7 @@ pictures: $(STAMP) ## Take the pictures in docs/images anew, from a city that ru
 	PYTHONPATH=tests:client:examples $(BIN)/python -m browser.pictures
 
 words: $(STAMP) ## Collect the texts of the pages for translation
-	$(BIN)/python -m node.console.words
+	$(BIN)/python -m node.console.i18n
 
 lock: ## Write the lock files anew from pyproject.toml (UPGRADE=1 takes the newest versions)
 	@bash scripts/update_lock_files.sh

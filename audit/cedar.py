@@ -20,7 +20,7 @@ from typing import Any, Literal
 
 import cedarpy
 
-from contracts.catalog import Dataset
+from contracts.catalogue import Dataset
 from contracts.grants import GrantRequest
 from contracts.policies import POLICY_BYTES_MAX
 

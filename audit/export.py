@@ -13,8 +13,8 @@ lead to the certified root.
 
 from collections.abc import Iterator
 
-from audit.forks import Readable, all_leaves
-from audit.items import attachment
+from audit.evidence.forks import Readable, all_leaves
+from audit.ledger_reader import attachment
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.checkpoints import Certificate, parse_certificate

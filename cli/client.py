@@ -9,10 +9,10 @@ from typing import Any
 import click
 import httpx2
 
-from audit.sources.authorities import AuthoritiesUnusable, authorities, remedy_for
+from audit.sources.ca_bundle import AuthoritiesUnusable, authorities, remedy_for
 from audit.sources.paths import ExistingFile
 from audit.sources.tokens import NoToken, read_token
-from cli.show import Failure
+from cli.output import Failure
 
 TIMEOUT_S = 60.0
 

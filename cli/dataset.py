@@ -8,8 +8,8 @@ from urllib.parse import quote
 import click
 
 from cli.client import connect, names_of, node_options
-from cli.show import Failure, JsonOption, console, emit_json, fields, table
-from cli.writing import Writer, writes
+from cli.output import Failure, JsonOption, console, emit_json, fields, table
+from cli.write_options import Writer, writes
 
 
 @click.group()

@@ -6,7 +6,7 @@ from types import FrameType
 
 import click
 
-from cli.groups import Commands, Guarded
+from cli.lazy_group import Commands, Guarded
 
 
 @click.group(
@@ -15,12 +15,12 @@ from cli.groups import Commands, Guarded
     commands=Commands(
         {
             "dataset": "cli.dataset:dataset",
-            "emergency": "cli.grants:emergency",
-            "exchange": "cli.sharing:exchange",
-            "grant": "cli.grants:grant",
+            "emergency": "cli.grant:emergency",
+            "exchange": "cli.exchange:exchange",
+            "grant": "cli.grant:grant",
             "node": "cli.node:node",
-            "policy": "cli.policies:policy",
-            "question": "cli.asking:question",
+            "policy": "cli.policy:policy",
+            "question": "cli.inquiry:question",
         }
     ),
 )
@@ -46,23 +46,23 @@ def _end(number: int, _: FrameType | None) -> None:
 @main.group(
     commands=Commands(
         {
-            "ask": "cli.questions:ask",
-            "blame": "cli.forks:blame_command",
-            "check": "cli.proofs:check",
-            "clocks": "cli.clocks:clocks",
-            "compare": "cli.forks:compare_command",
-            "consistency": "cli.exports:consistency",
-            "emergencies": "cli.emergencies:emergencies_command",
-            "export": "cli.exports:export",
-            "gaps": "cli.gaps:gaps",
-            "graph": "cli.graph:graph",
-            "openings": "cli.subjects:openings",
-            "policies": "cli.decisions:policies_command",
-            "prove": "cli.proofs:prove",
-            "sql": "cli.questions:sql",
-            "subjects": "cli.subjects:subjects",
-            "tables": "cli.questions:tables_command",
-            "verify": "cli.audit:verify",
+            "ask": "cli.audit.ask:ask",
+            "blame": "cli.audit.compare:blame_command",
+            "check": "cli.audit.prove:check",
+            "clocks": "cli.audit.clocks:clocks",
+            "compare": "cli.audit.compare:compare_command",
+            "consistency": "cli.audit.export:consistency",
+            "emergencies": "cli.audit.emergencies:emergencies_command",
+            "export": "cli.audit.export:export",
+            "gaps": "cli.audit.reconcile:gaps",
+            "graph": "cli.audit.graph:graph",
+            "openings": "cli.audit.subjects:openings",
+            "policies": "cli.audit.policies:policies_command",
+            "prove": "cli.audit.prove:prove",
+            "sql": "cli.audit.ask:sql",
+            "subjects": "cli.audit.subjects:subjects",
+            "tables": "cli.audit.ask:tables_command",
+            "verify": "cli.audit.verify:verify",
         }
     )
 )
@@ -73,19 +73,19 @@ def audit() -> None:
 @main.group(
     commands=Commands(
         {
-            "add-key": "cli.governance:add_key",
-            "recover-key": "cli.governance:recover_key",
-            "assemble": "cli.consortium:assemble",
-            "enrolment": "cli.consortium:enrolment",
-            "merge": "cli.consortium:merge",
-            "propose": "cli.governance:propose",
-            "publish": "cli.governance:publish_document",
-            "revoke-key": "cli.governance:revoke_key",
-            "show": "cli.consortium:show",
-            "sign": "cli.consortium:sign",
-            "status": "cli.governance:status",
-            "vote": "cli.governance:vote",
-            "withdraw": "cli.governance:withdraw",
+            "add-key": "cli.consortium.proposals:add_key",
+            "recover-key": "cli.consortium.proposals:recover_key",
+            "assemble": "cli.consortium.genesis:assemble",
+            "enrolment": "cli.consortium.genesis:enrolment",
+            "merge": "cli.consortium.genesis:merge",
+            "propose": "cli.consortium.proposals:propose",
+            "publish": "cli.consortium.proposals:publish_document",
+            "revoke-key": "cli.consortium.proposals:revoke_key",
+            "show": "cli.consortium.genesis:show",
+            "sign": "cli.consortium.genesis:sign",
+            "status": "cli.consortium.proposals:status",
+            "vote": "cli.consortium.proposals:vote",
+            "withdraw": "cli.consortium.proposals:withdraw",
         }
     )
 )

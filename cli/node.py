@@ -3,7 +3,7 @@
 import click
 
 from cli.client import connect, node_options
-from cli.show import JsonOption, console, emit_json, fields, table
+from cli.output import JsonOption, console, emit_json, fields, table
 
 
 @click.group()

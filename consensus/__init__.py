@@ -104,7 +104,7 @@ proposals for tests and first drivers.
 """
 
 from consensus.core import Raft
-from consensus.leading import Flow, PeerProgress
+from consensus.leader import Flow, PeerProgress
 from consensus.log import LogStorage
 from consensus.ready import (
     EntryVerdict,

@@ -23,7 +23,7 @@ That is as safe, because
 
 1. a node campaigns only after it has executed every entry that it knows to be committed
    (`_may_campaign`),
-2. a step is proposed only after the step before has executed (`consensus.leading`, rule 3), so
+2. a step is proposed only after the step before has executed (`consensus.leader`, rule 3), so
    every append with the entry that leaves C+C' also carries a commit index at or above the entry
    that entered it, and that index is durable in the write with the entry (`consensus.log`),
 3. quorums of neighbours (C and C+C', C+C' and C') always share a node.
@@ -38,8 +38,8 @@ from collections.abc import Callable
 
 from consensus import messages as m
 from consensus.elections import LATE_WAITS, ElectionTimer, VoteCount, is_opened, valid_consents
-from consensus.following import Following
-from consensus.leading import Leading, PeerProgress
+from consensus.follower import Following
+from consensus.leader import Leading, PeerProgress
 from consensus.log import Log, LogStorage, Outbox
 from consensus.reads import Reads
 from consensus.ready import (

@@ -273,7 +273,7 @@ def data_bytes(entries: Iterable[LogEntry]) -> int:
 #     held ── the next write is taken ──> flying ── the write has finished ──> free
 #
 # A message that needs no write, or whose data is durable already, is free at once. Equal messages
-# wait only once, so a stalled disk gathers no more messages than the windows of `consensus.leading`
+# wait only once, so a stalled disk gathers no more messages than the windows of `consensus.leader`
 # allow. A message goes only to a peer whose version knows it (`consensus.messages.for_version`).
 
 

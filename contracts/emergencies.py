@@ -17,9 +17,9 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from contracts.catalog import dataset
+from contracts.catalogue import dataset
+from contracts.grant_lifecycle import act_of, enter, may_stop, move, new_grant, own_approval, settle
 from contracts.grants import Emergency, GrantRequest, Reason, Review, grant
-from contracts.lifecycle import act_of, enter, may_stop, move, new_grant, own_approval, settle
 from contracts.refusals import Refusal, moment
 from contracts.state import Context, View, emergencies_key, emergencies_list
 from ledger.codec import Decoder, Format, encode

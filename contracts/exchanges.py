@@ -25,7 +25,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from contracts.catalog import dataset
+from contracts.catalogue import dataset
 from contracts.grants import Grant, exhausted, grant, put_grant, standing
 from contracts.limits import SMALLEST, Counts
 from contracts.refusals import Refusal

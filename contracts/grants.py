@@ -14,7 +14,7 @@ is enough to refuse.
 
 The state holds the decisions. `standing` computes from it and a time whether a grant allows an
 exchange *now*, and `overdue` whether a decision is late. So a grant expires without any record.
-`contracts.lifecycle` judges the records that change a grant's status.
+`contracts.grant_lifecycle` judges the records that change a grant's status.
 """
 
 from typing import Annotated, Literal, NamedTuple
@@ -23,7 +23,7 @@ import msgspec
 from msgspec import Meta
 
 from contracts.calendars import working_days
-from contracts.catalog import (
+from contracts.catalogue import (
     CO_APPROVERS_MAX,
     DERIVATIONS_MAX,
     FIELDS_MAX,

@@ -20,7 +20,6 @@ import msgspec
 from msgspec import Meta
 
 from contracts import issuers
-from contracts.adoption import DocumentKind, adopt
 from contracts.consortium import (
     DEPARTING_MAX,
     DEPARTMENT_KEYS_MAX,
@@ -45,6 +44,7 @@ from contracts.consortium import (
 )
 from contracts.issuers import Issuer, read_issuer
 from contracts.refusals import Refusal
+from contracts.shared_documents import DocumentKind, adopt
 from contracts.state import (
     DEPARTING_NODES,
     DEPARTMENTS_IN_FORCE,

@@ -11,9 +11,9 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from contracts.catalog import dataset
+from contracts.catalogue import dataset
+from contracts.grant_lifecycle import approve, refuse
 from contracts.grants import GrantApprove, GrantReply, Reason, grant
-from contracts.lifecycle import approve, refuse
 from contracts.refusals import Refusal
 from contracts.state import Context, View, policy_key
 from ledger.codec import Decoder, Format, encode

@@ -8,7 +8,7 @@ import unicodedata
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from contracts.catalog import QueryRefused
+from contracts.catalogue import QueryRefused
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,21 +9,21 @@ from dataclasses import dataclass
 from typing import Any
 
 from contracts import (
-    acts,
-    adoption,
-    catalog,
+    admin_events,
+    catalogue,
     consortium,
+    dataset_lifecycle,
     emergencies,
     exchanges,
     governance,
+    grant_lifecycle,
     grants,
-    indexes,
+    inquiries,
     keys,
-    lifecycle,
-    offers,
     policies,
-    questions,
+    shared_documents,
     subjects,
+    usage_index,
 )
 from contracts.refusals import Refusal
 from contracts.state import Context
@@ -82,24 +82,30 @@ CONTRACTS: Mapping[str, Contract] = {
         consortium.NodeSupports, consortium.supports, while_suspended=True, by_host=False
     ),
     "node.move": _contract(keys.NodeMove, keys.move, while_suspended=True, by_host=False),
-    "node.act": _contract(acts.NodeAct, acts.note, while_suspended=True),
-    "document.publish": _contract(adoption.DocumentPublish, adoption.publish, "document"),
-    "dataset.publish": _contract(catalog.DatasetOffer, offers.publish, "document"),
-    "dataset.change": _contract(catalog.DatasetOffer, offers.change, "document"),
-    "dataset.withdraw": _contract(catalog.DatasetWithdraw, offers.withdraw, while_suspended=True),
-    "grant.request": _contract(grants.GrantRequest, lifecycle.request),
-    "grant.amend": _contract(grants.GrantAmend, lifecycle.amend),
-    "grant.accept": _contract(grants.GrantAccept, lifecycle.accept),
-    "grant.ask": _contract(grants.GrantReply, lifecycle.ask),
-    "grant.answer": _contract(grants.GrantReply, lifecycle.answer),
-    "grant.approve": _contract(grants.GrantApprove, lifecycle.approve),
-    "grant.refuse": _contract(grants.GrantReply, lifecycle.refuse, while_suspended=True),
-    "grant.retract": _contract(grants.GrantReply, lifecycle.retract, while_suspended=True),
-    "grant.suspend": _contract(grants.GrantDecision, lifecycle.suspend, while_suspended=True),
-    "grant.resume": _contract(grants.GrantDecision, lifecycle.resume),
-    "grant.revoke": _contract(grants.GrantDecision, lifecycle.revoke, while_suspended=True),
-    "grant.withdraw": _contract(grants.GrantDecision, lifecycle.withdraw, while_suspended=True),
-    "grant.defer": _contract(grants.GrantDefer, lifecycle.defer),
+    "node.act": _contract(admin_events.NodeAct, admin_events.note, while_suspended=True),
+    "document.publish": _contract(
+        shared_documents.DocumentPublish, shared_documents.publish, "document"
+    ),
+    "dataset.publish": _contract(catalogue.DatasetOffer, dataset_lifecycle.publish, "document"),
+    "dataset.change": _contract(catalogue.DatasetOffer, dataset_lifecycle.change, "document"),
+    "dataset.withdraw": _contract(
+        catalogue.DatasetWithdraw, dataset_lifecycle.withdraw, while_suspended=True
+    ),
+    "grant.request": _contract(grants.GrantRequest, grant_lifecycle.request),
+    "grant.amend": _contract(grants.GrantAmend, grant_lifecycle.amend),
+    "grant.accept": _contract(grants.GrantAccept, grant_lifecycle.accept),
+    "grant.ask": _contract(grants.GrantReply, grant_lifecycle.ask),
+    "grant.answer": _contract(grants.GrantReply, grant_lifecycle.answer),
+    "grant.approve": _contract(grants.GrantApprove, grant_lifecycle.approve),
+    "grant.refuse": _contract(grants.GrantReply, grant_lifecycle.refuse, while_suspended=True),
+    "grant.retract": _contract(grants.GrantReply, grant_lifecycle.retract, while_suspended=True),
+    "grant.suspend": _contract(grants.GrantDecision, grant_lifecycle.suspend, while_suspended=True),
+    "grant.resume": _contract(grants.GrantDecision, grant_lifecycle.resume),
+    "grant.revoke": _contract(grants.GrantDecision, grant_lifecycle.revoke, while_suspended=True),
+    "grant.withdraw": _contract(
+        grants.GrantDecision, grant_lifecycle.withdraw, while_suspended=True
+    ),
+    "grant.defer": _contract(grants.GrantDefer, grant_lifecycle.defer),
     "grant.permit": _contract(policies.GrantPermit, policies.permit),
     "grant.forbid": _contract(policies.GrantForbid, policies.forbid),
     "policy.publish": _contract(policies.PolicyPublish, policies.publish, "document"),
@@ -107,11 +113,13 @@ CONTRACTS: Mapping[str, Contract] = {
     "emergency.start": _contract(emergencies.EmergencyStart, emergencies.start),
     "emergency.confirm": _contract(emergencies.EmergencyConfirm, emergencies.confirm),
     "emergency.review": _contract(emergencies.EmergencyReview, emergencies.review),
-    "question.ask": _contract(questions.QuestionAsk, questions.ask),
-    "question.answer": _contract(questions.QuestionAnswer, questions.answer, while_suspended=True),
+    "question.ask": _contract(inquiries.QuestionAsk, inquiries.ask),
+    "question.answer": _contract(inquiries.QuestionAnswer, inquiries.answer, while_suspended=True),
     "subjects.key": _contract(subjects.SubjectsKey, subjects.begin_epoch),
-    "subjects.index": _contract(indexes.SubjectsIndex, indexes.publish, while_suspended=True),
-    "subjects.recount": _contract(indexes.SubjectsRecount, indexes.recount),
+    "subjects.index": _contract(
+        usage_index.SubjectsIndex, usage_index.publish, while_suspended=True
+    ),
+    "subjects.recount": _contract(usage_index.SubjectsRecount, usage_index.recount),
     "exchange.receipts": _contract(exchanges.Receipts, exchanges.receipts, "items"),
     "exchange.acknowledgements": _contract(
         exchanges.Acknowledgements, exchanges.acknowledgements, "items", while_suspended=True

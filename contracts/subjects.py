@@ -16,8 +16,8 @@ by the next one, which begins a new *epoch*. Each line of receipts names the epo
 
 import msgspec
 
+from contracts.grant_lifecycle import move
 from contracts.grants import grant
-from contracts.lifecycle import move
 from contracts.refusals import Refusal
 from contracts.state import Context, subjects_key
 from ledger.codec import Format

@@ -25,8 +25,8 @@ from typing import Any, ClassVar, Generic, TypeAlias, TypeVar
 import msgspec
 from msgspec import inspect
 
-from ledger.bounded import Recent
 from ledger.errors import LaterVersion, Malformed, OtherKind
+from ledger.quotas import Recent
 
 # The rules for text in records. They give the same result on every replica and every Python.
 #

@@ -8,7 +8,7 @@ department or node that joins later makes an enrolment for that ledger too, and 
 
 If the voters of a ledger are lost, the remaining departments found one that *continues* it. Its
 genesis names the last certified block of the old ledger, and more than half of the departments sign
-it (`contracts.continuing`).
+it (`contracts.successor_ledger`).
 
     ledger id = SHA-256(genesis bytes)
 
@@ -155,8 +155,8 @@ class Continued(Format, frozen=True):
 class Genesis(Format, frozen=True):
     """The first height: the members, the voters and the settings.
 
-    A ledger may continue another one (`contracts.continuing`). Then `departments` are those in
-    force at the end of the old ledger, also without any key, and `settings` those of the old
+    A ledger may continue another one (`contracts.successor_ledger`). Then `departments` are those
+    in force at the end of the old ledger, also without any key, and `settings` those of the old
     genesis that no ballots change. The others go on with the state.
 
     No key stands in it twice. All departments together have at most 64 nodes.

@@ -13,9 +13,9 @@ import msgspec
 from msgspec import Meta
 
 from ledger import store_keys
-from ledger.bounded import Recent
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed, ProofMismatch
+from ledger.quotas import Recent
 from ledger.store_keys import place_of
 from ledger.types import Hash, Height
 

@@ -12,7 +12,7 @@ those marked * follow from the blocks. An auditor derives them again and compare
 | `c` height *                 | certificate of that block (`ledger.checkpoints`)                |
 | `d` SHA-256                  | leaf index (8) of the first record that carried this document    |
 | `e` Raft index *             | Raft entry and its hash (`node.replica.raft`)                    |
-| `h` key *                    | value at that key as of older blocks (`node.replica.history`)    |
+| `h` key *                    | value at that key as of older blocks (`node.replica.backfill`)    |
 | `i` place of a list, number  | one item of a growing list (`ledger.tree`)                       |
 | `l` leaf index               | leaf's data                                                      |
 | `m` name *                   | the node's own marks, below                                      |
@@ -23,7 +23,7 @@ those marked * follow from the blocks. An auditor derives them again and compare
 | `s` height                   | state keys that the block set, until their pages are written     |
 | `t` level (1), index (8)     | full tile of the Merkle tree, 8,192 bytes (C2SP tlog-tiles)      |
 | `v` state key                | state value                                                      |
-| `w` node id *                | that node's promises to this one (`node.replica.standing`)       |
+| `w` node id *                | that node's promises to this one (`node.replica.rollback_guard`)       |
 | `x` number *                 | evidence against a node                                          |
 """
 
@@ -101,7 +101,7 @@ HARD_STATE_MARK = MARK + b"hard-state"
 """Raft term, vote and commit index."""
 
 TIP_MARK = MARK + b"tip"
-"""The last executed block, its tree and state (`contracts.machine.Tip`)."""
+"""The last executed block, its tree and state (`contracts.state_machine.Tip`)."""
 
 VOTERS_MARK = MARK + b"voters"
 """The last height that put other voters in force, 0 for none, and the tip's height (8 bytes each).
@@ -119,7 +119,7 @@ BATCH_MARK = MARK + b"batch"
 """The newest batch's sequence number (8 bytes)."""
 
 JOINING_MARK = MARK + b"joining"
-"""Set while this store gets the state of a newer block (`node.replica.joining`). It is of no use
+"""Set while this store gets the state of a newer block (`node.replica.state_sync`). It is of no use
 before that has ended.
 """
 
@@ -173,7 +173,7 @@ def entry_key(raft_index: int) -> bytes:
 
 
 def history_key(key: bytes) -> bytes:
-    """Return the key of the value that `key` has as of older blocks (`node.replica.history`)."""
+    """Return the key of the value that `key` has as of older blocks (`node.replica.backfill`)."""
     return HISTORY + key
 
 

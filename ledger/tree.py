@@ -15,9 +15,9 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from ledger.bounded import Recent
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
+from ledger.quotas import Recent
 from ledger.types import HASH_BYTES, Hash, LeafIndex, Natural, TreeSize
 
 EMPTY_ROOT = sha256(b"").digest()

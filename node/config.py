@@ -25,7 +25,7 @@ from ledger.witnesses import VerifierKey, parse_verifier_key
 from node.credentials.roles import READERS
 from node.errors import ConfigInvalid, did_you_mean
 from node.replica.settings import IntakeLimits, QueueLimits, ReplicaSettings
-from node.shell.files import unavailable
+from node.system.files import unavailable
 
 T = TypeVar("T")
 
@@ -181,7 +181,7 @@ class MailSection:
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """The whole configuration. sources: as `node.exchange.sources` reads it.
+    """The whole configuration. sources: as `node.sources` reads it.
 
     file: absolute path of the file. It may be a link whose target changes. Paths in the
     configuration are relative to the folder of the file to which it leads.

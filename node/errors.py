@@ -157,7 +157,7 @@ class Text(str):
 
         Text("the last one was made on %(day)s", day="2027-01-31")
 
-    It is an ordinary string for everybody else. `node.console.words` collects the patterns, and
+    It is an ordinary string for everybody else. `node.console.i18n` collects the patterns, and
     translates them with their values. A value can be a Text itself.
     """
 

@@ -12,9 +12,9 @@ set -euo pipefail
 root="$(cd "$(dirname "$0")/.." && pwd)"
 package="${PACKAGE:-consensus}"
 case "$package" in
-    consensus) helpers="tests/raft_cluster.py tests/paper/test_raft_*.py" ;;
-    ledger) helpers="tests/builders.py tests/paper/test_rfc9162_vectors.py" ;;
-    audit) helpers="tests/builders.py tests/branches.py tests/recorded.py tests/vectors" ;;
+    consensus) helpers="tests/support/raft_cluster.py tests/paper/test_raft_*.py" ;;
+    ledger) helpers="tests/support/factories.py tests/paper/test_rfc9162_vectors.py" ;;
+    audit) helpers="tests/support/factories.py tests/support/forged_ledgers.py tests/support/leveldb_ledger.py tests/vectors" ;;
     *) echo "unsupported PACKAGE=$package: use consensus, ledger or audit" >&2; exit 2 ;;
 esac
 folder="${MUTANTS:-$(mktemp -d)}"
@@ -29,8 +29,8 @@ if [ "$package" = ledger ]; then
     rm "$folder/tests/unit/ledger/test_vectors.py"  # it imports all other packages
 elif [ "$package" = audit ]; then
     isolation=forkserver  # LevelDB's background thread does not survive a fork
-    only='["audit/signed.py", "audit/evidence.py", "audit/blame.py", "audit/verify.py",
-        "audit/segments.py", "audit/proofs/check.py", "audit/proofs/format.py"]'
+    only='["audit/evidence/statements.py", "audit/evidence/format.py", "audit/evidence/equivocation.py", "audit/verify/verifier.py",
+        "audit/verify/segments.py", "audit/proofs/check.py", "audit/proofs/format.py"]'
     # Keep only the tests that cover these modules and need no running node.
     for name in blame clocks_of_signers emergencies_listed forks progress proofs \
         proofs_public_formats proofs_refused proofs_timelines proofs_voters scratch signed verify \

@@ -9,7 +9,7 @@ import pytest
 
 SHELL = ("asyncio", "socket", "ssl", "audit.sources", "fastapi", "duckdb", "networkx", "node")
 
-CORES = ("ledger", "consensus", "contracts", "audit.verify")
+CORES = ("ledger", "consensus", "contracts", "audit.verify.verifier")
 
 OURS = {"ledger", "consensus", "contracts", "audit", "node", "cli"}
 

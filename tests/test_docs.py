@@ -10,8 +10,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any, get_args
 
-import operators_page
 import pytest
+from support import runbook_commands
 
 from contracts.membership import ACTIONS
 from contracts.refusals import REFUSALS
@@ -19,11 +19,11 @@ from docs.generate import pages as documents
 from ledger.checkpoints import signatures_needed
 from ledger.evidence import Evidence
 from node.config import SECTIONS
-from node.exchange.remedies import FAILURES
+from node.exchange.error_codes import FAILURES
 from node.http.problems import PROBLEMS
 from node.peers.frames import PEER_FAULTS
 from node.replica.alarms import ALARMS
-from node.replica.standing import Standing
+from node.replica.rollback_guard import Standing
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
@@ -271,7 +271,7 @@ def test_every_command_that_a_remedy_names_exists() -> None:
     assert [name for name in named if name not in documents.commands()] == []
 
 
-TESTED_GUIDES = [operators_page.DEFAULT_GUIDE]
+TESTED_GUIDES = [runbook_commands.DEFAULT_GUIDE]
 """File names of the guides whose commands must all be run by tests."""
 
 
@@ -282,14 +282,16 @@ def test_every_command_in_a_guide_is_run_by_a_test(guide: str) -> None:
         function = getattr(call.func, "attr", getattr(call.func, "id", ""))
         beginning = literal(call.args[0])
         keywords = {keyword.arg: literal(keyword.value) for keyword in call.keywords}
-        if beginning is None or keywords.get("guide", operators_page.DEFAULT_GUIDE) != guide:
+        if beginning is None or keywords.get("guide", runbook_commands.DEFAULT_GUIDE) != guide:
             continue
         if function == "page_text":
-            run.update(operators_page.commands_in(operators_page.page_text(beginning, guide=guide)))
+            run.update(
+                runbook_commands.commands_in(runbook_commands.page_text(beginning, guide=guide))
+            )
         elif function in {"page_line", "page_command"}:
-            run.add(operators_page.page_line(beginning, guide=guide))
+            run.add(runbook_commands.page_line(beginning, guide=guide))
     names = documents.commands()  # a sentence may mention a command without running it
-    for line, commands in operators_page.passages(guide):
+    for line, commands in runbook_commands.passages(guide):
         left = [command for command in commands if command not in run and command not in names]
         assert left == [], f"no test runs this command from docs/guides/{guide}: {line}"
 
@@ -301,7 +303,7 @@ def test_commands_are_found_in_shell_blocks_indented_blocks_and_sentences() -> N
         "```sh\n# comment\nsystemctl reload concordat\n```\n"
         "```nginx\nserver {\n    listen 443;\n}\n```\n"
     )
-    assert [command for _, found in operators_page.parse(page) for command in found] == [
+    assert [command for _, found in runbook_commands.parse(page) for command in found] == [
         "concordat status --json",
         "make demo",
         "concordat-node check --json",

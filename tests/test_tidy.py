@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
-from machine import needs_tool
+from support.requirements import needs_tool
 
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("ledger", "consensus", "contracts", "audit", "node", "cli")
@@ -165,7 +165,7 @@ WHOLE_PACKAGE = {
 
 
 def test_unit_tests_mirror_the_tree() -> None:
-    """The tests of `node/http/bulk.py` are `tests/unit/node/http/test_bulk[_topic].py`."""
+    """The tests of `node/http/routes/bulk.py` are `tests/unit/node/http/test_bulk[_topic].py`."""
     unit = ROOT / "tests" / "unit"
     astray = set()
     for path in unit.glob("*/**/test_*.py"):

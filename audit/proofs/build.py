@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import wraps
 from typing import Concatenate, ParamSpec
 
-from audit.forks import Readable
+from audit.evidence.forks import Readable
 from audit.proofs.check import check_proof, check_tlog_proof, receipt_lines
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
@@ -46,13 +46,11 @@ from audit.proofs.format import (
 )
 from audit.proofs.timelines import line_about
 from audit.proofs.trust import Trust
-from audit.reading import with_attached
-from audit.replay import Replay
-from audit.uses import LeftOut, OpenedTags, ProvenUses
+from audit.usage_index import LeftOut, OpenedTags, ProvenUses
+from audit.verify.replay import Replay
+from audit.verify.segment_reader import with_attached
 from contracts.exchanges import Receipt, parse_item, subject_blinding, subject_leaves
 from contracts.grants import Grant, ended, grant
-from contracts.indexes import newest_index
-from contracts.machine import parse_tip
 from contracts.state import (
     INDEXES_LIST,
     acts_list,
@@ -68,6 +66,8 @@ from contracts.state import (
     node_key,
     receipts_list,
 )
+from contracts.state_machine import parse_tip
+from contracts.usage_index import newest_index
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader, VoterSets, parse_any_leaf, parse_block_header

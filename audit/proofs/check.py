@@ -37,13 +37,12 @@ from audit.proofs.format import (
     TimelineStatement,
     parse_proof,
 )
-from audit.proofs.left_out import check_covered, check_lacks
+from audit.proofs.omission import check_covered, check_lacks
 from audit.proofs.timelines import check_timeline
 from audit.proofs.trust import Trust, state_value
-from contracts.catalog import dataset
+from contracts.catalogue import dataset
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
 from contracts.grants import Grant, ended, parse_grant
-from contracts.indexes import parse_index
 from contracts.refusals import moment
 from contracts.state import (
     INDEXES_LIST,
@@ -57,6 +56,7 @@ from contracts.state import (
     index_key,
     newest_index_key,
 )
+from contracts.usage_index import parse_index
 from ledger.blocks import BlockHeader, parse_block_header
 from ledger.checkpoints import Checkpoint, certificate_from_note
 from ledger.codec import Decoder

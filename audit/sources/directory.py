@@ -13,7 +13,7 @@ from typing import Any
 
 from audit.sources import leveldb
 from audit.sources.leveldb_files import check_files, drop_foreign_tables
-from audit.verify import Unreadable
+from audit.verify.verifier import Unreadable
 
 
 class DirectorySource:

@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from pathlib import Path
 
-from audit.sources.regular import read_regular
-from audit.verify import Unreadable
+from audit.sources.safe_open import read_regular
+from audit.verify.verifier import Unreadable
 from ledger import store_keys
 from ledger.checkpoints import from_note
 from ledger.errors import Malformed

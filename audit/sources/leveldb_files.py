@@ -24,7 +24,7 @@ from pathlib import Path
 import cramjam
 import google_crc32c
 
-from audit.sources.regular import Irregular, read_regular
+from audit.sources.safe_open import Irregular, read_regular
 
 FILE_BYTES_MAX = 1024**3
 """Limit of a file in bytes. LevelDB begins a new one long before."""

@@ -13,10 +13,10 @@ from typing import Annotated, Any
 import httpx2
 import msgspec
 
-from audit.signed import PROPOSALS_MAX
+from audit.evidence.statements import PROPOSALS_MAX
 from audit.sources import leveldb
-from audit.sources.authorities import AuthoritiesUnusable, authorities, remedy_for
-from audit.verify import Unreachable, Unreadable
+from audit.sources.ca_bundle import AuthoritiesUnusable, authorities, remedy_for
+from audit.verify.verifier import Unreachable, Unreadable
 from ledger import store_keys
 
 PAGE_LEAVES = 5_000
@@ -37,7 +37,7 @@ _PAIRS = msgspec.msgpack.Decoder(Annotated[_Pairs, msgspec.Meta(max_length=PAIRS
 class LiveSource:
     """A node's ledger as of the first request. Use as a context manager.
 
-    proposals: signed by leaders, as the node shows them (`audit.signed`).
+    proposals: signed by leaders, as the node shows them (`audit.evidence.statements`).
     """
 
     whole = False

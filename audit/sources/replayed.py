@@ -7,9 +7,9 @@ other side's own claims do not count.
 
 from collections.abc import Iterable, Iterator
 
-from audit.reading import read_leaves
-from audit.replay import Replay
-from audit.verify import LedgerSource, Unreadable
+from audit.verify.replay import Replay
+from audit.verify.segment_reader import read_leaves
+from audit.verify.verifier import LedgerSource, Unreadable
 from ledger import store_keys
 from ledger.blocks import BlockHeader
 from ledger.genesis import GenesisFile

@@ -1,4 +1,4 @@
-// Checks that a list of the uses of a person's data is complete, as `audit/uses.py` does.
+// Checks that a list of the uses of a person's data is complete, as `audit/usage_index.py` does.
 //
 //     const shown = await verifyUses(list, genesis, voters);
 //

@@ -17,20 +17,20 @@ from attacks.catalogue import UNSEEN, attacks
 from concordat_client.errors import CODES as CLIENT_CODES
 from fastapi.dependencies.models import Dependant
 from fastapi.routing import APIRoute, iter_route_contexts
-from interface import APP
+from support.openapi import APP
 
 import cli.main
 import node.admin.commands
-from audit.alerts import RULES
-from audit.findings import FINDINGS
-from audit.gaps import GAPS
-from audit.subjects import SUBJECT_FAULTS
+from audit.reports.anomalies import RULES
+from audit.reports.reconciliation import GAPS
+from audit.reports.subject_counts import SUBJECT_FAULTS
+from audit.verify.findings import FINDINGS
 from contracts.refusals import REFUSALS, Explanation
 from docs.generate import formats, python_client, settings
 from docs.generate.markdown import code, table
 from node.credentials.roles import READERS
 from node.exchange.bulk import CODES
-from node.exchange.remedies import FAILURES
+from node.exchange.error_codes import FAILURES
 from node.http.problems import PROBLEMS
 from node.peers.frames import PEER_FAULTS
 from node.replica.alarms import ALARMS
@@ -196,7 +196,7 @@ def roles() -> dict[str, str]:
 
 
 def allowed_roles(dependant: Dependant) -> tuple[str, ...]:
-    """Return the roles that a route passes to `node.http.access.needs`."""
+    """Return the roles that a route passes to `node.http.authorization.needs`."""
     for each in dependant.dependencies:
         if each.call is not None and "needs.<locals>" in each.call.__qualname__:
             return cast("tuple[str, ...]", inspect.getclosurevars(each.call).nonlocals["roles"])

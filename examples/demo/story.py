@@ -14,7 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from cli.show import Failure
+from cli.output import Failure
 from demo import sources
 from demo.cluster import Cluster, DemoFailed, program
 from demo.offers import DATASETS

@@ -4,7 +4,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from typing import Any
 
-from cli.show import console, table
+from cli.output import console, table
 from demo.cluster import program
 
 

@@ -18,8 +18,8 @@ from cachetools import LRUCache
 from itsdangerous import BadData, Signer, URLSafeSerializer
 
 from node.credentials.roles import READERS
-from node.http.service import Service
-from node.http.tokens import Token, holder
+from node.credentials.tokens import Token, holder
+from node.tasks.department import Service
 
 T = TypeVar("T")
 

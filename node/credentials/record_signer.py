@@ -14,8 +14,8 @@ from ledger.codec import Format, encode
 from ledger.records import Record, RecordHeader, assemble_record, parse_leaf
 from ledger.statements import record_statement
 from ledger.store_keys import read_leaf
+from node.credentials.identity import Identity
 from node.replica.ports import Clock, StoreReader
-from node.shell.identity import Identity
 
 REMEMBERED_MAX = 10_000
 """Limit of idempotency keys whose records are remembered."""

@@ -11,7 +11,7 @@ from contracts.exchanges import (
 from ledger.codec import encode
 from node.credentials.record_signer import Author
 from node.exchange.batcher import Batcher
-from node.exchange.items import items_at, record_of
+from node.exchange.receipt_lookup import items_at, record_of
 from node.exchange.release_fetcher import Attempt
 from node.exchange.task_set import TaskSet
 from node.runtime.node import Node

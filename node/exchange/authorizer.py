@@ -14,8 +14,8 @@ from ledger.errors import Malformed
 from ledger.signatures import verify
 from ledger.statements import exchange_request_statement
 from ledger.types import NodeId
-from node.exchange.preparing import Denied
 from node.exchange.release_gate import PendingRevocations
+from node.exchange.response_builder import Denied
 from node.exchange.vault import Vault
 from node.peers.rpc import RpcError
 from node.runtime.node import Node

@@ -24,7 +24,7 @@ from operator import attrgetter
 
 import msgspec
 
-from contracts.catalog import dataset
+from contracts.catalogue import dataset
 from contracts.exchanges import (
     LINES_MAX,
     TOTAL_MAX,
@@ -50,12 +50,12 @@ from ledger.tree import leaf_hash, leaf_hashes, root_of
 from ledger.types import LeafIndex
 from node.credentials.record_signer import Author, Draft
 from node.exchange.batcher import ACTOR, TRIES_MAX, refusals
-from node.exchange.journal import Journal
-from node.exchange.tagging import TagKeys
+from node.exchange.bulk_journal import Journal
+from node.exchange.subject_tags import TagKeys
 from node.peers.rpc import RpcError
 from node.replica import ports
 from node.runtime.node import Node, Unknown
-from node.shell.threads import in_thread
+from node.system.threads import in_thread
 
 CODES: dict[str, Explanation] = {
     "malformed-entry": Explanation(

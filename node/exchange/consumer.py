@@ -15,7 +15,7 @@ from typing import Any
 
 import structlog
 
-from contracts.catalog import QueryRefused, dataset
+from contracts.catalogue import QueryRefused, dataset
 from contracts.consortium import speaks_for
 from contracts.exchanges import (
     QUERY_BYTES_MAX,
@@ -24,15 +24,15 @@ from contracts.exchanges import (
 )
 from contracts.grants import Grant, grant, standing
 from contracts.refusals import Refusal
-from ledger.bounded import Shares, first_to_go
+from ledger.quotas import Shares, first_to_go
 from node.credentials.record_signer import Author
 from node.errors import Unavailable
 from node.exchange.acknowledger import Acknowledger
 from node.exchange.batcher import DISK_UNAVAILABLE
 from node.exchange.errors import ExchangeRefused
-from node.exchange.preparing import query_of
 from node.exchange.receipt_verifier import ReceiptVerifier, verify_content
 from node.exchange.release_fetcher import Attempt, ReleaseFetcher, Remember
+from node.exchange.response_builder import query_of
 from node.exchange.spool import (
     ANSWER,
     Answer,

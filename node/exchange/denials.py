@@ -7,8 +7,8 @@ from contracts.exchanges import (
     ExchangeRequest,
     request_commitment,
 )
-from ledger.bounded import Shares
 from ledger.codec import encode
+from ledger.quotas import Shares
 from node.credentials.record_signer import Author
 from node.exchange.batcher import Batcher
 from node.exchange.release_clock import ReleaseClock

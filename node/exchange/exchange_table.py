@@ -16,11 +16,11 @@ from contracts.exchanges import (
     Void,
 )
 from contracts.limits import stepped_bytes
-from ledger.bounded import Kept, Shares
+from ledger.quotas import Kept, Shares
 from node.exchange.batcher import CertifiedItem
-from node.exchange.preparing import Prepared
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.release_gate import ReleaseGate, StopReason
+from node.exchange.response_builder import Prepared
 from node.exchange.vault import Vault
 from node.exchange.voids import VoidRecorder
 from node.peers.rpc import RpcError

@@ -22,11 +22,11 @@ import structlog
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from ledger.bounded import Kept
+from ledger.quotas import Kept
+from node.credentials.identity import Identity
 from node.exchange.consumer import Received
 from node.exchange.release_fetcher import Attempt
 from node.replica.errors import StoreCorrupt
-from node.shell.identity import Identity
 from node.storage.group_commit import GroupCommitWriter
 from node.storage.side_store import SideStore
 from node.system.alarms import Alarms

@@ -6,7 +6,7 @@ Each request reads the whole vault once. Auditors ask rarely, so the node keeps 
 from collections.abc import Iterator
 
 from audit.openings import Asked, Opening
-from contracts.catalog import QueryRefused, SourceField, dataset, named_subjects, parse_query
+from contracts.catalogue import QueryRefused, SourceField, dataset, named_subjects, parse_query
 from contracts.grants import grant, tags_key
 from contracts.state import View
 from node.exchange.vault import Entry, Provided, Vault

@@ -33,22 +33,22 @@ from node.exchange.authorizer import CATCH_UP_S, RequestAuthorizer
 from node.exchange.batcher import DISK_UNAVAILABLE
 from node.exchange.denials import DenialRecorder
 from node.exchange.exchange_table import ExchangeTable, ProviderExchange
-from node.exchange.indexing import Indexing
-from node.exchange.preparing import Denied, Prepared, Preparer
 from node.exchange.receipt_certifier import ReceiptCertifier, wait_for_receipt
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.release_gate import ReleaseGate, StopReason
 from node.exchange.reservations import Reservations
+from node.exchange.response_builder import Denied, Prepared, Preparer
 from node.exchange.revocations import RevocationSubmitter
-from node.exchange.showing import Showing
-from node.exchange.sources.port import Sources
 from node.exchange.spool import RESUME, ReleaseHead, Spool
-from node.exchange.tagging import TagKeys
+from node.exchange.subject_tags import TagKeys
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
 from node.exchange.voids import VoidRecorder
 from node.peers.rpc import Part, RpcError
+from node.privacy.access_log import Showing
+from node.privacy.usage_index import Indexing
 from node.runtime.node import Node
+from node.sources.base import Sources
 
 
 class Provider:

@@ -13,10 +13,10 @@ from node.credentials.record_signer import Author
 from node.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
 from node.exchange.denials import DenialRecorder
 from node.exchange.exchange_table import ExchangeTable, ProviderExchange
-from node.exchange.preparing import Preparer
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.release_gate import StopReason
 from node.exchange.reservations import Reservations
+from node.exchange.response_builder import Preparer
 from node.exchange.vault import Vault
 from node.peers.rpc import RpcError
 from node.replica import ports

@@ -5,7 +5,7 @@ The receipt is read from the consumer's own copy of the ledger, so the provider 
 
 import json
 
-from contracts.catalog import dataset, named_subjects
+from contracts.catalogue import dataset, named_subjects
 from contracts.exchanges import (
     ExchangeRequest,
     Receipt,
@@ -20,8 +20,8 @@ from contracts.limits import stepped, stepped_bytes
 from ledger.errors import Malformed
 from ledger.tree import root_of
 from node.exchange.errors import ExchangeRefused
-from node.exchange.items import Lines, certified_place
-from node.exchange.preparing import query_of
+from node.exchange.receipt_lookup import Lines, certified_place
+from node.exchange.response_builder import query_of
 from node.exchange.spool import (
     ANSWER,
     Answer,
@@ -29,7 +29,7 @@ from node.exchange.spool import (
     Result,
     rows_fault,
 )
-from node.exchange.tagging import CheckedTags
+from node.exchange.subject_tags import CheckedTags
 from node.runtime.node import Node
 
 

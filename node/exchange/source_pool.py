@@ -21,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from ledger.bounded import Shares
+from ledger.quotas import Shares
 
 THREADS_MAX = 8
 """Limit of the threads of one `SourcePool`. The exchanges in flight limit the waiting reads."""

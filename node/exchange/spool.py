@@ -22,14 +22,14 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from msgspec import Meta
 
-from contracts.catalog import VALUES_MAX
-from ledger.bounded import Shares
+from contracts.catalogue import VALUES_MAX
 from ledger.codec import Decoder, Format, encode
+from ledger.quotas import Shares
 from ledger.tree import leaf_hash
 from ledger.types import Hash, Natural
 from ledger.vrf import PROOF_BYTES
 from node.errors import Unavailable
-from node.shell.files import unavailable
+from node.system.files import unavailable
 
 CHUNK_BYTES = 256 * 1024
 """A chunk ends with the first row that brings it to this many content bytes."""

@@ -14,7 +14,7 @@ nobody.
 | `c` secret of a case, id    | nothing: finds the consumer's exchanges by case number             |
 | `a` secret of an actor, id  | nothing: finds them by the pseudonym of the person who asked       |
 | `f` secret of a grant       | number of its exchanges, and when each field was asked first; JSON |
-| `q` commitment              | a person's question, or an answer to it (`node.exchange.asking`)   |
+| `q` commitment              | a person's question, or an answer to it (`node.privacy.inquiries`)   |
 | `p` secret of a person, id  | nothing: finds her questions by their commitments                  |
 | `u` exchange id             | in the clear: grant id, and the height at which it was prepared    |
 | `e` record id               | in the clear: grant id, and the record, which is to end the grant  |
@@ -37,13 +37,13 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from contracts.subjects import TAG_BYTES, subject_tag, tag_of, tag_proof
 from ledger.records import Record, parse_record
 from ledger.vrf import VrfKey
+from node.credentials.identity import Identity
 from node.errors import StoreMissing
 from node.replica.errors import StoreCorrupt
-from node.shell.files import write_whole
-from node.shell.identity import Identity
 from node.storage.group_commit import GroupCommitWriter
 from node.storage.side_store import SideStore
 from node.system.alarms import Alarms
+from node.system.files import write_whole
 
 
 @dataclass(frozen=True, slots=True)

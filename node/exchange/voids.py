@@ -13,7 +13,7 @@ from node.exchange.batcher import (
     Batcher,
     CertifiedItem,
 )
-from node.exchange.items import judged
+from node.exchange.receipt_lookup import judged
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Unfinished, Vault
 from node.replica import ports

@@ -19,15 +19,15 @@ from starlette.datastructures import Headers
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from ledger.bounded import Shares
+from ledger.quotas import Shares
 from node.config import HttpSection
+from node.credentials.tokens import Token, holder
 from node.http.availability import check_backfilled, check_in_service
 from node.http.json_limits import check_json
 from node.http.problems import Problem
-from node.http.service import Service
-from node.http.tokens import Token, holder
 from node.system.listener import ConnectionSlot, client_network
 from node.system.rlimits import descriptors_max
+from node.tasks.department import Service
 
 RETRY_AFTER_MS = 1_000
 
@@ -127,7 +127,7 @@ class ConsoleUser(Protocol):
 
 
 class ConsoleApp(Protocol):
-    """The console's ASGI application (`node.console.frame`)."""
+    """The console's ASGI application (`node.console.app`)."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve a page."""

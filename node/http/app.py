@@ -10,31 +10,10 @@ from starlette.responses import JSONResponse
 from starlette.types import ASGIApp
 
 from node.errors import NotCounted, Unavailable
-from node.http import (
-    batches,
-    bulk,
-    catalog,
-    consortium,
-    emergencies,
-    exchanges,
-    grants,
-    harvest,
-    openings,
-    operations,
-    oversight,
-    people,
-    policies,
-    proofs,
-    records,
-    streams,
-    tallies,
-    tracker,
-    transparency,
-)
-from node.http.access import Anybody
 from node.http.admission import AdmissionMiddleware, ConsoleApp
-from node.http.description import PROBLEMS, describe
+from node.http.authorization import Anybody
 from node.http.middleware import RequestMiddleware, TrustedProxyMiddleware
+from node.http.openapi import PROBLEMS, describe
 from node.http.problems import (
     Problem,
     answer_failure,
@@ -44,8 +23,29 @@ from node.http.problems import (
     answer_uncounted,
     answer_validation,
 )
+from node.http.routes import (
+    bulk,
+    catalogue,
+    consortium,
+    data_tracker,
+    dcat,
+    emergencies,
+    events,
+    exchanges,
+    grants,
+    health,
+    my_data,
+    openings,
+    oversight,
+    policies,
+    proofs,
+    record_batches,
+    records,
+    tlog,
+    usage_stats,
+)
 from node.http.routing import StrictRoute
-from node.http.service import Service
+from node.tasks.department import Service
 
 
 def make_app(service: Service) -> ASGIApp:
@@ -60,7 +60,7 @@ async def _pages(service: Service) -> ConsoleApp:
     """Make the pages. They are imported only now: a node that nobody looks at needs none."""
 
     def make() -> ConsoleApp:
-        from node.console.frame import Console
+        from node.console.app import Console
 
         return Console(service)
 
@@ -80,34 +80,34 @@ def make_routes(service: Service) -> FastAPI:
         redirect_slashes=False,  # an address with / at its end is another one
     )
     app.state.service = service
-    app.state.steps = streams.Steps(service)
+    app.state.steps = events.Steps(service)
     app.state.proofs = anyio.CapacityLimiter(1)
-    app.state.harvests = harvest.Harvests()
+    app.state.harvests = dcat.Harvests()
     parts = (
         exchanges,
         records,
-        batches,
+        record_batches,
         bulk,
         grants,
         consortium,
-        catalog,
+        catalogue,
         policies,
         emergencies,
-        transparency,
+        tlog,
         proofs,
-        streams,
-        tallies,
+        events,
+        usage_stats,
         oversight,
         openings,
-        people,
-        operations,
+        my_data,
+        health,
     )
-    app.include_router(operations.open_router)
+    app.include_router(health.open_router)
     for part in parts:
         app.include_router(part.router, prefix="/v1", responses=PROBLEMS)
-    app.include_router(tracker.router, responses=PROBLEMS)
-    app.include_router(transparency.tlog_router, responses=PROBLEMS)
-    app.include_router(harvest.router, responses=PROBLEMS)
+    app.include_router(data_tracker.router, responses=PROBLEMS)
+    app.include_router(tlog.tlog_router, responses=PROBLEMS)
+    app.include_router(dcat.router, responses=PROBLEMS)
     app.include_router(_description(app), prefix="/v1")
     app.add_exception_handler(Problem, answer_problem)
     app.add_exception_handler(RequestValidationError, answer_validation)

@@ -1,6 +1,6 @@
 """Describes datasets in DCAT-AP 3.0.1, the vocabulary of open-data portals in Europe.
 
-rdflib takes long to import. So `node.http.harvest` imports this module once somebody asks.
+rdflib takes long to import. So `node.http.routes.dcat` imports this module once somebody asks.
 """
 
 from collections.abc import Iterable, Iterator
@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from rdflib import DCAT, DCTERMS, FOAF, RDF, SKOS, XSD, BNode, Graph, Literal, URIRef
 from rdflib.graph import _TripleType
 
-from contracts.catalog import Dataset, Description
+from contracts.catalogue import Dataset, Description
 
 _VERSION = URIRef("http://www.w3.org/ns/dcat#version")  # new in DCAT 3
 _RIGHTS = "http://publications.europa.eu/resource/authority/access-right"

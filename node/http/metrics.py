@@ -13,9 +13,9 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from contracts.consortium import RULES_KNOWN
-from node.http.service import Service
-from node.operator.checks import STATES
-from node.operator.health import VERSION
+from node.tasks.department import Service
+from node.tasks.health import VERSION
+from node.tasks.health_checks import STATES
 
 
 def exposition(service: Service) -> bytes:

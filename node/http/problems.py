@@ -12,8 +12,8 @@ from starlette.exceptions import HTTPException
 from starlette.routing import compile_path
 
 from contracts.refusals import REFUSALS
-from node.exchange.remedies import FAILURES
-from node.http.models import SPELLINGS
+from node.exchange.error_codes import FAILURES
+from node.http.schemas.sharing import SPELLINGS
 
 MEDIA_TYPE = "application/problem+json"
 

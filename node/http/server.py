@@ -12,8 +12,8 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from node.http.admission import connection_limit
 from node.http.app import make_app
-from node.http.service import Service
 from node.system.listener import ConnectionSlot, Listener
+from node.tasks.department import Service
 
 TLS_TIMEOUT_S = 10.0
 """Timeout of a TLS handshake, and of a TLS shutdown."""

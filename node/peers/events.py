@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from node.peers.routes import Missing
+from node.peers.dialer import Missing
 
 
 @dataclass(frozen=True, slots=True)

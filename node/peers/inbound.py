@@ -16,7 +16,6 @@ import msgspec
 
 from ledger.errors import Malformed
 from ledger.signatures import Signer
-from node.peers.direct import DirectReader, Heard
 from node.peers.events import Peer, PeerEvents
 from node.peers.frames import (
     HELLO,
@@ -31,6 +30,7 @@ from node.peers.frames import (
 )
 from node.peers.handshake import LocalNode
 from node.peers.read_scheduler import ReadScheduler
+from node.peers.receiver import DirectReader, Heard
 from node.peers.rpc import (
     BURST_S,
     RpcHandler,

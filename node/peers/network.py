@@ -8,6 +8,7 @@ from typing import Any
 from consensus.messages import PROTOCOL_VERSION
 from ledger.errors import Malformed
 from node.config import check_address
+from node.peers.dialer import Missing, Names
 from node.peers.events import Peer, PeerEvents
 from node.peers.frames import (
     FRAME_BYTES_MAX,
@@ -20,7 +21,6 @@ from node.peers.inbound import InboundServer
 from node.peers.one_shot import ask_stranger
 from node.peers.outbound import OutboundConnector
 from node.peers.read_scheduler import ReadScheduler
-from node.peers.routes import Missing, Names
 from node.peers.rpc import (
     PeerUnavailable,
     RpcClient,

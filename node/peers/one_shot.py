@@ -9,6 +9,7 @@ import ssl
 
 from ledger.errors import Malformed
 from node.errors import ConfigInvalid
+from node.peers.dialer import Names, Route
 from node.peers.frames import (
     FRAME_BYTES_MAX,
     HELLO,
@@ -21,7 +22,6 @@ from node.peers.frames import (
     read_frame,
 )
 from node.peers.read_scheduler import ReadScheduler
-from node.peers.routes import Names, Route
 from node.peers.rpc import PeerUnavailable, RpcClient, whole
 from node.peers.streams import start_tls
 from node.peers.tls import make_context

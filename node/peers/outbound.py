@@ -6,6 +6,7 @@ import random
 import ssl
 
 from ledger.errors import Malformed
+from node.peers.dialer import Names, why_missing
 from node.peers.events import PeerEvents
 from node.peers.frames import (
     GOODBYE,
@@ -23,7 +24,6 @@ from node.peers.frames import (
 )
 from node.peers.handshake import LocalNode
 from node.peers.read_scheduler import ReadScheduler
-from node.peers.routes import Names, why_missing
 from node.peers.send_queue import PeerConnection
 from node.peers.streams import CONNECTION_ERRORS, DIAL_ERRORS, close_gently, start_tls
 from node.peers.tls import make_context, peer_key

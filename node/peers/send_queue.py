@@ -10,9 +10,9 @@ import asyncio
 import ssl
 from collections import OrderedDict, defaultdict, deque
 
+from node.peers.dialer import Route
 from node.peers.events import Peer
 from node.peers.frames import FULL_BYTES, PeerLimits
-from node.peers.routes import Route
 from node.peers.rpc import RpcClient
 
 

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 
 from contracts.consortium import RULES_KNOWN, genesis_state, genesis_voters
-from contracts.continuing import carried_state
-from contracts.machine import (
+from contracts.refusals import Refusal
+from contracts.state_machine import (
     BlockExecution,
     Candidate,
     ExecutedBlock,
@@ -23,7 +23,7 @@ from contracts.machine import (
     genesis_tip,
     parse_tip,
 )
-from contracts.refusals import Refusal
+from contracts.successor_ledger import carried_state
 from ledger import store_keys
 from ledger.blocks import BlockHeader, Entry, VoterSets, parse_block_header
 from ledger.checkpoints import Checkpoint
@@ -184,7 +184,7 @@ class Chain:
     """The executed ledger over a write buffer.
 
     view: the state as of the tip. begins: 0 if the blocks are whole. Else this node has joined with
-    the state at this height, and earlier blocks may be missing (`node.replica.history`).
+    the state at this height, and earlier blocks may be missing (`node.replica.backfill`).
 
     Invariants: the buffer holds exactly genesis and the blocks 1 … tip.height, or those from
     `begins` on. No block above `unchanged_above` changed the voters. No block above
@@ -259,7 +259,7 @@ class Chain:
     def repeats_expired(self, record: Record) -> bool:
         """Return True if a record with the same key and nonce is in the ledger, and has expired.
 
-        Nodes that joined by state may not know such a nonce (`node.replica.joining`).
+        Nodes that joined by state may not know such a nonce (`node.replica.state_sync`).
         """
         nonce = store_keys.nonce_key(record.header.key, record.header.nonce)
         place = None if self._nonces.is_new(nonce) else self._buffer.get(nonce)

@@ -11,18 +11,18 @@ from contextlib import suppress
 from consensus import Configuration, EntryPoint, LogEntry, Logged, Raft
 from contracts.consortium import departing_nodes, nodes, step_between
 from contracts.consortium import node as state_of
-from contracts.machine import Candidate
 from contracts.state import DEPARTING_NODES, NODES
+from contracts.state_machine import Candidate
 from ledger.blocks import Entry, VoterSets, parse_entry
 from ledger.checkpoints import Certificate
 from ledger.errors import Malformed
 from ledger.types import Height, NodeId
 from node.replica import ports
-from node.replica.catching_up import CatchingUp, ProvedBlock
+from node.replica.block_sync import CatchingUp, ProvedBlock
 from node.replica.chain import Appended, Chain
 from node.replica.cosigning import Cosigning
 from node.replica.errors import LedgerDiverged
-from node.replica.intake import Intake
+from node.replica.mempool import Intake
 from node.replica.write_buffer import WriteBuffer
 
 # Membership follows the executed blocks. A node that left is still served for a while.

@@ -67,7 +67,7 @@ class CertificateNews(Format, frozen=True, tag=103):
 class Remembered(Format, frozen=True, tag=104):
     """The *receiver's* promises as the sender remembers them, in answer to `Ask`.
 
-    The receiver believes only its own signature and its own seals (`node.replica.standing`).
+    The receiver believes only its own signature and its own seals (`node.replica.rollback_guard`).
 
     checkpoint: the receiver's newest signature that the sender has. If it is above all that the
     receiver knows to have signed, the receiver's store went backwards. term: the highest term in

@@ -226,7 +226,7 @@ class MembersChanged(msgspec.Struct, frozen=True):
 
 
 class KeySpent(msgspec.Struct, frozen=True):
-    """An order never to use this key again. standing: a final one (`node.replica.standing`)."""
+    """An order never to use this key again. standing: a final one (`node.replica.rollback_guard`)."""
 
     standing: str
     detail: str

@@ -21,7 +21,7 @@ from ledger.types import NodeId
 from node.replica.chain import Chain
 from node.replica.cosigning import UNCERTIFIED_BLOCKS_MAX, Cosigning
 from node.replica.errors import StoreCorrupt
-from node.replica.intake import Intake
+from node.replica.mempool import Intake
 from node.replica.ports import Clock, Outside, StoreReader
 from node.replica.write_buffer import WriteBuffer
 
@@ -268,7 +268,7 @@ class Proposer:
     gather. patience_ticks: time for another voter to take over.
 
     `_bare`: index of its newest entry without records. Later records wait until that has executed,
-    because it may change the voters (`consensus.leading`, rule 8).
+    because it may change the voters (`consensus.leader`, rule 8).
     """
 
     def __init__(

@@ -21,23 +21,23 @@ from functools import partial
 from consensus import Raft, Ready, Role, messages
 from consensus.ready import NOTHING, ReadState
 from contracts.consortium import RulesUnknown, setting
-from contracts.machine import Candidate
 from contracts.refusals import Refusal
+from contracts.state_machine import Candidate
 from ledger import store_keys
 from ledger.checkpoints import SIGNED_CHECKPOINT, Certificate, SignedCheckpoint
 from ledger.genesis import GenesisFile
 from ledger.records import Record
 from ledger.types import Height, NodeId
 from node.replica import ports
-from node.replica.catching_up import BlockServer, CatchingUp, Contradicted, ProvedBlock
+from node.replica.backfill import History
+from node.replica.block_sync import BlockServer, CatchingUp, Contradicted, ProvedBlock
 from node.replica.chain import Chain
 from node.replica.cosigning import Cosigning
 from node.replica.effect_queue import Outgoing
 from node.replica.errors import JoinedAstray
 from node.replica.evidence import of_consensus
 from node.replica.execution import Execution, Membership
-from node.replica.history import History
-from node.replica.intake import Intake
+from node.replica.mempool import Intake
 from node.replica.messages import (
     Ask,
     BlocksWanted,
@@ -54,8 +54,15 @@ from node.replica.messages import (
 from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import BarrierReady
 from node.replica.raft import KeptEntries, NodeProposals, Proposer, RaftLog
+from node.replica.rollback_guard import (
+    Asking,
+    PeerMemory,
+    Standing,
+    at_start,
+    is_harmless,
+    promises,
+)
 from node.replica.settings import ReplicaSettings
-from node.replica.standing import Asking, PeerMemory, Standing, at_start, is_harmless, promises
 from node.replica.write_buffer import WriteBuffer
 
 # Linearizable reads under way. A confirmed read waits until its index is executed and durable.
@@ -499,7 +506,7 @@ class Replica:
 
     @property
     def standing(self) -> Standing:
-        """The node's standing (`node.replica.standing`)."""
+        """The node's standing (`node.replica.rollback_guard`)."""
         return self._asking.standing
 
     @property

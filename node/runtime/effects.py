@@ -7,9 +7,9 @@ from node.replica.replica import Replica
 from node.runtime.driver import ReplicaDriver
 from node.runtime.key_guard import KeyGuard
 from node.runtime.notifier import Notifier
+from node.runtime.signature_pool import Checker, Results
 from node.runtime.store_writer import StoreWriter
 from node.runtime.transport import ReplicaTransport
-from node.shell.checking import Checker, Results
 from node.system.alarms import Alarms
 
 

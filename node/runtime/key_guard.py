@@ -3,10 +3,10 @@
 from contextlib import suppress
 from pathlib import Path
 
+from node.credentials.identity import Identity, destroy_keys, load_identity, mark_spent, read_spent
 from node.errors import StoreBehind
-from node.replica.standing import Standing
-from node.shell.identity import Identity, destroy_keys, load_identity, mark_spent, read_spent
-from node.shell.store.leveldb import LevelStore, check_store
+from node.replica.rollback_guard import Standing
+from node.storage.leveldb import LevelStore, check_store
 from node.storage.watermark import WatermarkFile
 
 DISABLING_STATUSES = tuple(status.value for status in Standing if status.spends_key)

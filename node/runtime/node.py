@@ -16,15 +16,16 @@ import structlog
 
 from consensus.messages import PROTOCOL_VERSION
 from contracts.consortium import node
-from contracts.machine import Tip, candidate, parse_tip
 from contracts.state import View
+from contracts.state_machine import Tip, candidate, parse_tip
 from ledger import store_keys
-from ledger.bounded import Recent
 from ledger.checkpoints import Certificate
+from ledger.quotas import Recent
 from ledger.records import Record
 from ledger.signatures import self_test, verify
 from ledger.tree import TILE_ROOTS_MAX, TileRoots
 from node.config import Config, replica_settings
+from node.credentials.identity import is_hosted, load_genesis
 from node.errors import IdentityInvalid
 from node.peers import Peer, PeerLimits, PeerNetwork, RpcError
 from node.peers.rpc import Part, RpcHandler
@@ -34,26 +35,22 @@ from node.replica.errors import NodeError
 from node.replica.messages import CertifiedBlocks
 from node.replica.ports import Rejected
 from node.replica.replica import Replica
-from node.replica.standing import Standing
+from node.replica.rollback_guard import Standing
 from node.runtime.driver import ReplicaDriver
 from node.runtime.effects import EffectExecutor
 from node.runtime.key_guard import KeyGuard, replica_status
 from node.runtime.metrics import Metrics
 from node.runtime.notifier import Notifier
+from node.runtime.peer_monitor import Watch
 from node.runtime.store_writer import StoreWriter
 from node.runtime.transport import ReplicaTransport
-from node.shell.identity import (
-    is_hosted,
-    load_genesis,
-)
-from node.shell.store import kept_nonces
-from node.shell.store.leveldb import LevelStore, StateView, open_node_store
-from node.shell.watching import Watch
+from node.storage import nonce_filter_file
+from node.storage.leveldb import LevelStore, StateView, open_node_store
 from node.storage.watermark import WatermarkFile
 from node.system.alarms import Alarms
 
 CONTINUATION = "continuation"
-"""The method of `node.shell.continued`."""
+"""The method of `node.tasks.successor_ledger`."""
 
 WHOLE_S = 1.0
 """Seconds between two looks whether this node has every block."""
@@ -221,7 +218,7 @@ class Node:
         await self._transport.stop()
         await self._effects.close()
         if not self.failed.done():
-            kept_nonces.keep(self.store, self.replica.nonces)
+            nonce_filter_file.keep(self.store, self.replica.nonces)
         self.store.close()
         self._watermark.close()
         log.info("node stopped", height=self.events.height)
@@ -418,7 +415,7 @@ class Node:
             random_ticks=random.SystemRandom().randrange,
             settings=replica_settings(self.config),
             key_spent=None if disabled is None else replica_status(disabled),
-            kept_nonces=kept_nonces.kept(self.store),
+            kept_nonces=nonce_filter_file.kept(self.store),
         )
 
     def _check_membership(self) -> None:

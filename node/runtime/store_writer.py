@@ -6,8 +6,8 @@ from functools import partial
 
 from node.replica.ports import Batch
 from node.runtime.metrics import Metrics
-from node.shell.store.leveldb import LevelStore
 from node.storage.batch_writer import BatchWriter
+from node.storage.leveldb import LevelStore
 from node.storage.watermark import WatermarkFile
 
 PREPARED_KEYS_MAX = 128

@@ -13,8 +13,8 @@ from node.replica.messages import PEER_MESSAGE, stale_kind
 from node.replica.ports import Send
 from node.replica.replica import Replica
 from node.runtime.driver import ReplicaDriver
-from node.shell.logs import LineLimit
-from node.shell.watching import Watch
+from node.runtime.peer_monitor import Watch
+from node.system.logs import LineLimit
 
 log = structlog.get_logger("concordat")
 

@@ -9,15 +9,15 @@ from collections.abc import Callable
 import structlog
 
 from node.config import Config, check_address
-from node.http.certificate import AppCertificate
+from node.credentials.tls_certificate import AppCertificate
 from node.http.server import AppServer
-from node.http.service import Service
-from node.operator.reloading import reloading
 from node.replica.errors import JoinedAstray
+from node.server.reload import reloading
 from node.server.wiring import running
-from node.shell.joining import NOBODY, find_giver, open_store_unless
 from node.system.listener import bind
 from node.system.rlimits import raise_descriptor_limit
+from node.tasks.department import Service
+from node.tasks.state_sync import NOBODY, find_giver, open_store_unless
 
 GARBAGE_ALLOCATIONS = 20_000
 """Allocations, less releases, between two searches for cyclic garbage among young objects.
@@ -32,7 +32,7 @@ log = structlog.get_logger("concordat")
 async def serve(config: Config, *, ready: Callable[[Service], None] | None = None) -> None:
     """Run a node with its HTTP interface until SIGTERM, SIGINT or a failure that ends it.
 
-    SIGHUP reloads what can change meanwhile (`node.operator.reloading`). Raises NodeError with a
+    SIGHUP reloads what can change meanwhile (`node.server.reload`). Raises NodeError with a
     remedy. ready: called once everything listens.
     """
     raise_descriptor_limit()

@@ -8,41 +8,41 @@ from functools import partial
 from itertools import chain
 
 from node.config import Config, load_guest
+from node.credentials.identity import load_identity
 from node.credentials.record_signer import Author
+from node.credentials.tokens import Tokens
 from node.errors import Unavailable
-from node.exchange.approvals import Approver
-from node.exchange.asking import ANSWERS, ASK, PersonsQuestions
+from node.exchange.auto_approval import Approver
 from node.exchange.bulk import VALID_MS as BULK_VALID_MS
 from node.exchange.bulk import Bulk
+from node.exchange.bulk_journal import Journal
 from node.exchange.consumer import Consumer
+from node.exchange.idempotency import Retries
 from node.exchange.idempotency_store import IdempotencyStore
-from node.exchange.indexing import LISTED, OPENED, Indexing
-from node.exchange.journal import Journal
-from node.exchange.portals import Portals
 from node.exchange.provider import Provider
-from node.exchange.retries import Retries
-from node.exchange.showing import TOLD
-from node.exchange.sources.registry import load_sources
 from node.exchange.spool import Spool
-from node.exchange.tagging import TAG_KEY
+from node.exchange.subject_tags import TAG_KEY
 from node.exchange.vault import open_vault
-from node.http.service import Service, SharedServices
-from node.http.tokens import Tokens
-from node.operator import maintenance
-from node.operator.health import HEALTH, Health
-from node.operator.noting import Noting
 from node.peers.rpc import RpcHandler, method_of
+from node.privacy.access_log import TOLD
+from node.privacy.inquiries import ANSWERS, ASK, PersonsQuestions
+from node.privacy.portal_grants import Portals
+from node.privacy.usage_index import LISTED, OPENED, Indexing
 from node.runtime.node import CONTINUATION, Node
-from node.shell.announcing import announce
-from node.shell.continued import serve_continuation, watch_continuation
-from node.shell.fetching import BLOCKS, Fetching
-from node.shell.files import private_folder
-from node.shell.identity import load_identity
-from node.shell.joining import States
-from node.shell.store.leveldb import LevelStore
-from node.shell.tallying import Tallies
-from node.shell.witnessed import Witnessed
+from node.server import drain
+from node.server.admin_log import Noting
+from node.sources.config import load_sources
+from node.storage.leveldb import LevelStore
+from node.system.files import private_folder
 from node.system.periodic import Worker, background_tasks
+from node.tasks.announcer import announce
+from node.tasks.block_sync import BLOCKS, Fetching
+from node.tasks.department import Service, SharedServices
+from node.tasks.health import HEALTH, Health
+from node.tasks.state_sync import States
+from node.tasks.successor_ledger import serve_continuation, watch_continuation
+from node.tasks.usage_stats import Tallies
+from node.tasks.witness_client import Witnessed
 
 STOP_S = 30.0
 """Limit of the seconds for which a node that stops waits for its last records."""
@@ -68,7 +68,7 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
             always={
                 HEALTH: service.health.serve,
                 CONTINUATION: serve_continuation(node),
-                maintenance.MAINTENANCE: partial(maintenance.serve, service),
+                drain.MAINTENANCE: partial(drain.serve, service),
             },
         )
         for each in service.departments:
@@ -115,8 +115,8 @@ def _notices(service: Service) -> list[Worker]:
     wanted = [each for each in service.departments if each.config.mail.server]
     if not wanted:
         return []
-    from node.console.notices import Notices  # other nodes save the memory
-    from node.console.open_grants import OpenGrants
+    from node.console.grant_cache import OpenGrants
+    from node.console.notifications import Notices  # other nodes save the memory
 
     grants = OpenGrants()
     return [Notices(each, grants).run for each in wanted]

@@ -11,9 +11,9 @@ from typing import Any
 from node.errors import Unavailable
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
-from node.shell.files import remedy_of, unavailable
-from node.shell.store.leveldb import FAILURES, open_database, said, unread
+from node.storage.leveldb import FAILURES, open_database, said, unread
 from node.system.alarms import Alarms
+from node.system.files import remedy_of, unavailable
 
 PAGE_KEYS = 10_000
 """Keys that a scan reads at a time. Between two pages the store may be opened anew."""

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from node.errors import IdentityInvalid, StoreBehind
 from node.replica.ports import Watermark
-from node.shell.files import give_owner, unavailable
+from node.system.files import give_owner, unavailable
 
 _BODY_BYTES = 24 + 33
 

@@ -6,13 +6,13 @@ import msgspec
 
 from consensus.messages import PROTOCOL_VERSION
 from ledger.genesis import GenesisFile
+from node.credentials.identity import Identity
 from node.errors import ConfigInvalid
 from node.peers import Missing, PeerLimits, PeerUnavailable, RpcError
+from node.peers.dialer import Names, Route, why_missing
 from node.peers.frames import Hello
 from node.peers.handshake import SOFTWARE
 from node.peers.one_shot import ask_stranger
-from node.peers.routes import Names, Route, why_missing
-from node.shell.identity import Identity
 
 ANSWER_S = 5.0
 """Longest wait for an answer of this node or another one, in seconds."""

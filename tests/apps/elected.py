@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from functools import cache
 
-from branches import Branch
-from builders import START_MS, Consortium
-from recorded import dataset, grant_request, receipts
+from support.factories import START_MS, Consortium
+from support.forged_ledgers import Branch
+from support.leveldb_ledger import dataset, grant_request, receipts
 
 from audit.proofs.build import Prover
 from contracts.grants import GrantApprove

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 import msgpack
-from branches import cosign
-from builders import START_MS, Consortium
+from support.factories import START_MS, Consortium
+from support.forged_ledgers import cosign
 
 from audit.proofs import format as files
 from ledger.blocks import BlockHeader, VoterSets

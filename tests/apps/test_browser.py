@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from concordat_client import Client, ProofRefused, Proved, Trust, check_proof
-from machine import needs_tool
+from support.requirements import needs_tool
 
 from apps.developing import ADA, PURPOSE, Developing
 from apps.elected import chain_of, elected, proofs_after

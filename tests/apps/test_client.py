@@ -32,7 +32,7 @@ from concordat_client.trust import Checkpoint
 from apps.developing import ADA, PURPOSE, Changing, Cutting, Developing, Leaderless, Losing
 from apps.verdicts import Comparison, flipped
 from cli.main import main
-from contracts.catalog import QueryRefused
+from contracts.catalogue import QueryRefused
 from ledger.genesis import parse_genesis_file
 
 

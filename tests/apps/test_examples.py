@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from faults.load import wait_for
-from machine import needs_tool
+from support.requirements import needs_tool
 
 from apps.developing import Developing
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import httpx2
 import pytest
 from concordat_client import Answer, Client
-from machine import needs_file
+from support.requirements import needs_file
 
 from apps.developing import PURPOSE, Developing, developing
 from node.credentials.roles import ROLES

@@ -8,9 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from machine import needs_tool
-from persons_lists import as_file, persons_list
-from plain_vrf import BASE, add, encoded, point_of, prove_with, secret_of
+from support.access_logs import as_file, persons_list
+from support.reference_vrf import BASE, add, encoded, point_of, prove_with, secret_of
+from support.requirements import needs_tool
 
 from ledger.vrf import VrfKey, verified
 

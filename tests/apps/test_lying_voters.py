@@ -7,14 +7,14 @@ from typing import get_args
 
 import msgspec
 import pytest
-from builders import START_MS
-from recorded import RIGHT
+from support.factories import START_MS
+from support.leveldb_ledger import RIGHT
 from vectors.proof_files import golden_branch
 
 from apps.lying import Lie, changed_values
 from apps.verdicts import Comparison
 from audit.proofs import format as files
-from contracts.catalog import parse_dataset
+from contracts.catalogue import parse_dataset
 from contracts.consortium import Member
 from contracts.exchanges import Receipt, ReceiptLine, Receipts
 from contracts.grants import Act, Emergency, Grant, Pending, Review, Status, parse_grant

@@ -10,7 +10,7 @@ import httpx2
 import pytest
 from concordat_client import Client, GrantRequest
 from demo.cluster import Cluster, Department
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from apps.developing import PURPOSE
 

@@ -3,8 +3,8 @@
 Others refuse the record; a leader who takes it in anyway, with everybody's signatures, is seen.
 """
 
-from builders import START_MS, Consortium
-from recorded import RIGHT, dataset, grant_request, receipts
+from support.factories import START_MS, Consortium
+from support.leveldb_ledger import RIGHT, dataset, grant_request, receipts
 
 from attacks.listing import THE_LEDGER, THE_RECORDS, attack
 from attacks.world import (

@@ -4,9 +4,9 @@ import tempfile
 from pathlib import Path
 
 import msgspec
-from branches import Branch, write_store
-from builders import Consortium
-from recorded import dataset
+from support.factories import Consortium
+from support.forged_ledgers import Branch, write_store
+from support.leveldb_ledger import dataset
 
 from attacks.listing import THE_LEDGER, attack, flipped
 from attacks.world import (
@@ -15,7 +15,7 @@ from attacks.world import (
     verified,
 )
 from audit.sources.directory import DirectorySource
-from audit.verify import Audit
+from audit.verify.verifier import Audit
 from contracts.grants import parse_grant
 from ledger import store_keys
 from ledger.codec import encode

@@ -3,20 +3,20 @@
 import json
 
 import msgspec
-from branches import Branch, cosign
-from builders import Consortium
-from recorded import dataset, receipts
+from support.factories import Consortium
+from support.forged_ledgers import Branch, cosign
+from support.leveldb_ledger import dataset, receipts
 
 from attacks.listing import THE_CHECK, THE_LEDGER, attack
 from attacks.powers import fork
 from attacks.world import World, blamed, proof_refused, prover, refused, verified
-from audit.blame import blame
-from audit.evidence import check_evidence, evidence_file
+from audit.evidence.equivocation import blame
+from audit.evidence.format import check_evidence, evidence_file
+from audit.evidence.statements import of_certificate, signatories_of
 from audit.proofs.build import Prover
 from audit.proofs.check import check_tlog_proof
 from audit.proofs.format import parse_proof
 from audit.proofs.trust import Trust
-from audit.signed import of_certificate, signatories_of
 from contracts.grants import parse_grant
 from contracts.membership import ChangeVoters
 from ledger import store_keys

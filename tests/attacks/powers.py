@@ -1,9 +1,9 @@
 """A leader of the term, and a majority of the voters."""
 
 import msgspec
-from branches import Branch
-from builders import START_MS, Consortium, signer
-from recorded import dataset, receipts
+from support.factories import START_MS, Consortium, signer
+from support.forged_ledgers import Branch
+from support.leveldb_ledger import dataset, receipts
 
 from attacks.listing import THE_LEDGER, THE_NAMES, attack
 from attacks.world import (
@@ -12,7 +12,7 @@ from attacks.world import (
     force,
     verified,
 )
-from audit.signed import of_certificate
+from audit.evidence.statements import of_certificate
 from contracts.grants import GrantApprove
 from contracts.membership import ChangeVoters
 from ledger import store_keys

@@ -6,17 +6,17 @@ from copy import deepcopy
 from dataclasses import dataclass
 
 import msgspec
-from branches import Branch
-from builders import START_MS, Consortium
-from recorded import dataset, grant_request, receipts
+from support.factories import START_MS, Consortium
+from support.forged_ledgers import Branch
+from support.leveldb_ledger import dataset, grant_request, receipts
 
-from audit.blame import blame
-from audit.evidence import check_evidence, evidence_file
-from audit.gaps import reconcile
+from audit.evidence.equivocation import blame
+from audit.evidence.format import check_evidence, evidence_file
+from audit.evidence.statements import Statements, signatories_of
 from audit.proofs.build import Prover
 from audit.proofs.check import check_proof
-from audit.signed import Statements, signatories_of
-from audit.verify import Audit
+from audit.reports.reconciliation import reconcile
+from audit.verify.verifier import Audit
 from contracts import exchanges as forms
 from contracts.grants import GrantApprove, GrantDecision
 from contracts.limits import Limits

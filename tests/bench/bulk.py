@@ -24,7 +24,7 @@ from bench.report import Figure
 from bench.settings import Settings
 from bench.wire import Connection
 from node.exchange.bulk import BATCH_ITEMS
-from node.http.batches import MSGPACK, RECORDS_MAX
+from node.http.routes.record_batches import MSGPACK, RECORDS_MAX
 
 STREAM_RECEIPTS = 200_000
 """Receipts in one stream of d. In practice a sidecar keeps one endless stream."""

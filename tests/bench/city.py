@@ -14,12 +14,12 @@ from pathlib import Path
 
 import msgspec
 from demo.cluster import Cluster, Department
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from bench.cluster import Authors
 from bench.grown import Block, extend
-from cli.show import Failure
-from contracts.catalog import DatasetOffer, Description, Field
+from cli.output import Failure
+from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import (
     LINES_MAX,
     Acknowledgement,
@@ -37,7 +37,7 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.genesis import parse_genesis_file
 from ledger.records import parse_record
-from node.http.batches import MSGPACK
+from node.http.routes.record_batches import MSGPACK
 
 READS_FOR = {
     "Agriculture": "subsidies for farmers",

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 from demo.cluster import Cluster
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from bench.flames import Flames
 from bench.machine import Usage, usage
@@ -26,7 +26,7 @@ from ledger.genesis import Setting
 from ledger.records import Record, RecordHeader, assemble_record
 from ledger.signatures import Signer
 from ledger.statements import record_statement
-from node.shell.identity import read_secret
+from node.credentials.identity import read_secret
 
 NAMES = ("housing", "tourism", "transport", "health", "schools", "taxes", "police")
 DAY_MS = 86_400_000

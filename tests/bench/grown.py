@@ -23,21 +23,21 @@ from bench.cluster import Authors, Nodes
 from bench.records import request_of
 from consensus import EntryPoint, HardState
 from consensus.ready import Unwritten
-from contracts.machine import Candidate
+from contracts.state_machine import Candidate
 from ledger import store_keys
 from ledger.blocks import Entry
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature_message
 from ledger.records import parse_record
 from ledger.tree import leaf_hash
 from ledger.types import Height
+from node.credentials.identity import load_genesis, load_identity
 from node.replica.chain import Chain
 from node.replica.nonce_filter import READ_AT_ONCE, NonceFilter
 from node.replica.raft import RaftLog
 from node.replica.settings import ReplicaSettings
 from node.replica.write_buffer import WriteBuffer
-from node.shell.identity import load_genesis, load_identity
-from node.shell.store import kept_nonces
-from node.shell.store.leveldb import LevelStore
+from node.storage import nonce_filter_file
+from node.storage.leveldb import LevelStore
 
 SETTINGS = ReplicaSettings()
 
@@ -101,7 +101,7 @@ def _extend(store: LevelStore, folders: Sequence[Path], blocks: Iterable[Block])
         _write(store, buffer)
     _end_here(chain, store, buffer, folders)
     _write(store, buffer)
-    kept_nonces.keep(store, nonces)
+    nonce_filter_file.keep(store, nonces)
 
 
 def _execute(chain: Chain, time_ms: int, raws: Sequence[bytes]) -> None:

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from demo.cluster import Department
-from governing import admitted, newcomer
+from support.proposals import admitted, newcomer
 
 from bench.bulk import PROVIDER, batch, granted, post_batch, post_receipts
 from bench.cluster import Nodes, nodes
@@ -26,7 +26,7 @@ from bench.machine import Primitives
 from bench.records import publish
 from bench.report import Figure, summary
 from bench.settings import Settings
-from node.http.batches import RECORDS_MAX
+from node.http.routes.record_batches import RECORDS_MAX
 
 CATCH_UP_S_MAX = 600.0
 POLL_S = 0.05

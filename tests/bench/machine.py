@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ledger.signatures import Signer, verify
 from node.replica.ports import Batch, Watermark
-from node.shell.store.leveldb import LevelStore
+from node.storage.leveldb import LevelStore
 
 _TICKS = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")

@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 
 from demo.cluster import Cluster
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from bench import records
 from bench.cluster import Nodes
@@ -19,7 +19,7 @@ from bench.drive import Run
 from bench.machine import Primitives, usage
 from bench.report import Figure, summary
 from bench.settings import Settings
-from node.operator.noting import NOTE_S
+from node.server.admin_log import NOTE_S
 
 VOTERS = 5
 IDLE_S = 15.0

@@ -19,7 +19,7 @@ from bench.measure import measured
 from bench.records import post_record, publish, request_of
 from bench.report import Figure, summary
 from bench.settings import Settings
-from contracts.machine import candidate
+from contracts.state_machine import candidate
 
 WRITERS, READERS = 16, 8
 

@@ -28,12 +28,12 @@ from demo.cluster import Cluster
 from bench.cluster import DAY_MS, NAMES
 from contracts.grants import GrantRequest, grant
 from contracts.limits import Limits
+from node.admin.dev import _put
 from node.config import load_config
 from node.exchange.consumer import Wanted
 from node.exchange.errors import ExchangeRefused
-from node.http.service import Service
-from node.operator.dev import _put
 from node.server.wiring import running
+from node.tasks.department import Service
 
 PROVIDER, APPROVER, CONSUMER = NAMES[:3]
 ROWS, ROW_BYTES = 3_000, 8_192

@@ -16,11 +16,11 @@ from contextlib import closing
 from pathlib import Path
 
 import click
-from builders import START_MS, Consortium
-from recorded import RIGHT, Recorder, dataset, grant_request
+from support.factories import START_MS, Consortium
+from support.leveldb_ledger import RIGHT, Recorder, dataset, grant_request
 
-from audit.key_names import KINDS
 from audit.sources import leveldb
+from audit.verify.key_names import KINDS
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,

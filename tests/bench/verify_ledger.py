@@ -35,20 +35,23 @@ ROOT = Path(__file__).resolve().parents[2]
 for folder in (ROOT, ROOT / "tests"):
     sys.path.insert(0, str(folder))
 
-from branches import cosign  # noqa: E402
-from builders import START_MS, Consortium  # noqa: E402
-from recorded import dataset, grant_request, receipts  # noqa: E402
+from support.factories import START_MS, Consortium  # noqa: E402
+from support.forged_ledgers import cosign  # noqa: E402
+from support.leveldb_ledger import dataset, grant_request, receipts  # noqa: E402
 
-from audit.reading import _segments  # noqa: E402
-from audit.replay import Replay  # noqa: E402
-from audit.segments import Leaf, judge_segment, reread  # noqa: E402
-from audit.sources.scratch_folder import ScratchFolder  # noqa: E402
-from audit.verify import Audit, Level  # noqa: E402
-from audit.workers import Cores  # noqa: E402
-from contracts import exchanges, machine  # noqa: E402
+from audit.sources.spill_store import ScratchFolder  # noqa: E402
+from audit.verify.replay import Replay  # noqa: E402
+from audit.verify.segment_reader import _segments  # noqa: E402
+from audit.verify.segments import Leaf, judge_segment, reread  # noqa: E402
+from audit.verify.verifier import Audit, Level  # noqa: E402
+from audit.verify.workers import Cores  # noqa: E402
+from contracts import (
+    exchanges,
+    state_machine,  # noqa: E402
+)
 from contracts.grants import GrantApprove  # noqa: E402
-from contracts.machine import BlockExecution, Candidate  # noqa: E402
 from contracts.refusals import Refusal  # noqa: E402
+from contracts.state_machine import BlockExecution, Candidate  # noqa: E402
 from ledger import store_keys  # noqa: E402
 from ledger.attachments import items_root  # noqa: E402
 from ledger.blocks import BlockHeader, parse_any_leaf  # noqa: E402
@@ -324,7 +327,7 @@ def parts(disk: Disk) -> dict[str, float]:
         return run
 
     replay = Replay(bench_consortium().genesis_file, derive=False)
-    machine._judge_all = timed("contracts", machine._judge_all)
+    state_machine._judge_all = timed("contracts", state_machine._judge_all)
     StateTree.update = timed("state tree", StateTree.update)
     segments = _segments(disk, 0, signatures=False, attachments=True)
     read = timed("reading leaves and what is attached", partial(next, segments, None))

@@ -11,11 +11,11 @@ from urllib.parse import urljoin
 from demo import cluster as running
 from demo import offers, story
 from demo.cluster import Cluster, program, run
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from browser.browsing import visitor
 from browser.portal import OFTEN, issuer, open_portal, until_complete, until_listed
-from node.exchange import portals, showing
+from node.privacy import access_log, portal_grants
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page
@@ -27,7 +27,7 @@ SCENES = (
 
 WRITTEN = "".join(
     Path(module.__file__ or "").read_text(encoding="utf-8")
-    for module in (offers, portals, running, showing, story)
+    for module in (offers, portal_grants, running, access_log, story)
 ) + Path(__file__).read_text(encoding="utf-8")
 """Texts that people, or nodes for them, wrote on the ledger of this city."""
 

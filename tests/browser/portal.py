@@ -10,7 +10,7 @@ from demo.cluster import Cluster, free_ports
 from demo.offers import DATASETS
 from demo.sources import people
 from faults.load import wait_for
-from governing import decided
+from support.proposals import decided
 
 from browser.openid_server import CLIENT_ID, SECRET, ServedPerson, openid_provider
 from ledger.genesis import Setting

@@ -17,7 +17,7 @@ from demo.offers import table
 from faults.load import wait_for
 
 from browser.browsing import PAGE_BYTES_MAX, chromium, faults, visitor
-from node.console.words import Words
+from node.console.i18n import Words
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser, Page

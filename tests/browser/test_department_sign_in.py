@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 from demo.cluster import Cluster, free_ports
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from browser.browsing import chromium
 from browser.openid_server import CLIENT_ID, SECRET, ServedPerson, openid_provider

@@ -8,7 +8,7 @@ import pytest
 
 from browser.browsing import PAGE_BYTES_MAX, english, faults
 from browser.example import HALTED, PLACES, STATES, WRITTEN, LivingCity, Place, living_city
-from node.console.words import LANGUAGES
+from node.console.i18n import LANGUAGES
 
 if TYPE_CHECKING:
     from playwright.sync_api import Browser

@@ -10,7 +10,7 @@ import pytest
 from demo import sources, story
 from demo.cluster import TITLES, Cluster
 from demo.offers import DATASETS
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from browser.browsing import chromium, expect, faults, visitor
 from browser.openid_server import ServedPerson

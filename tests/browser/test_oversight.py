@@ -9,7 +9,7 @@ import pytest
 from apps.developing import ADA, PURPOSE, Developing, developing
 from concordat_client import Client
 
-from audit.alerts import EARLIER_MIN
+from audit.reports.anomalies import EARLIER_MIN
 from browser.browsing import expect, faults
 from browser.people import signed_in
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 from demo.cluster import Cluster
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from faults.network import Network, made_network, place_on
 

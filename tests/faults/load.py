@@ -11,7 +11,7 @@ from typing import Any
 
 from demo.cluster import Cluster, Department, program
 
-from cli.show import Failure
+from cli.output import Failure
 
 WAIT_S = 60.0
 

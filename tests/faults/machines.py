@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from os import environ
 from pathlib import Path
 
-from machine import needs_file, needs_root, needs_tool
+from support.requirements import needs_file, needs_root, needs_tool
 
 from faults.load import wait_for
 from faults.network import Network, made_network

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from demo.cluster import Cluster
-from machine import needs_device, needs_root, needs_tool
+from support.requirements import needs_device, needs_root, needs_tool
 
 from faults.switch import mac_address
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 from demo.cluster import Cluster, Department
-from founding import found_here
-from machine import needs_file
+from support.in_process_cluster import found_here
+from support.requirements import needs_file
 
-from cli.show import Failure
+from cli.output import Failure
 from faults.load import Load, check_all, offer, wait_for
 
 pytestmark = pytest.mark.faults

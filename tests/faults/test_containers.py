@@ -12,10 +12,10 @@ import httpx2
 import pytest
 import yaml
 from demo.cluster import TITLES, free_ports, program, run
-from machine import needs_root, needs_tool
+from support.requirements import needs_root, needs_tool
 
 from cli.client import Client
-from cli.show import Failure
+from cli.output import Failure
 from faults.load import offer, verify, wait_for
 
 pytestmark = pytest.mark.faults

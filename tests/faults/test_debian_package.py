@@ -5,7 +5,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from machine import needs_file, needs_root, needs_tool
+from support.requirements import needs_file, needs_root, needs_tool
 
 pytestmark = [pytest.mark.faults, pytest.mark.extended]
 

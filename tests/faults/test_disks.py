@@ -8,10 +8,10 @@ from pathlib import Path
 import httpx2
 import pytest
 from demo.cluster import Cluster, Department, program
-from founding import found_here
-from machine import needs_root, needs_tool
+from support.in_process_cluster import found_here
+from support.requirements import needs_root, needs_tool
 
-from cli.show import Failure
+from cli.output import Failure
 from faults.injection import end_with_its_node, injected, start_traced
 from faults.load import Load, check_all, offer, record_ids, verify, wait_for
 

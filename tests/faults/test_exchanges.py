@@ -20,7 +20,7 @@ from typing import Any
 import httpx2
 import pytest
 from demo.cluster import Cluster, Department, program
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from ledger.genesis import Setting
 

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 from demo.cluster import TITLES, Cluster
-from founding import found_here
 from histories.recording import record_run, verdict
-from machine import needs_tool
+from support.in_process_cluster import found_here
+from support.requirements import needs_tool
 
 from faults.network import Network, made_network, place_on
 

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 from demo.cluster import Cluster
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from faults.load import Load, check_all
 

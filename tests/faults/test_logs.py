@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 from demo.cluster import Cluster, Department, program
-from founding import found_here
-from machine import needs_root, needs_tool
+from support.in_process_cluster import found_here
+from support.requirements import needs_root, needs_tool
 
 from faults.load import offer, wait_for
 

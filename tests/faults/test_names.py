@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 from demo.cluster import Cluster
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from faults.load import offer, wait_for
 from faults.network import Network, place_on
-from node.shell.identity import load_identity
+from node.credentials.identity import load_identity
 
 pytestmark = pytest.mark.faults
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from operators_page import commands_in, page_line, page_text
+from support.runbook_commands import commands_in, page_line, page_text
 
 from faults.load import wait_for
 from faults.machines import Machine, Site, made_site

@@ -10,7 +10,7 @@ from demo.cluster import Cluster, Department
 from histories.operations import Operation
 from histories.registers import broken_registers
 
-from cli.show import Failure
+from cli.output import Failure
 from faults.load import Load, check_all, offer, wait_for
 from faults.network import Network
 

@@ -15,7 +15,7 @@ from random import Random
 
 import pytest
 from demo.cluster import Cluster
-from machine import needs_root, needs_tool
+from support.requirements import needs_root, needs_tool
 
 from faults.load import Load, check_all
 

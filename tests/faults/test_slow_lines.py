@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from demo.cluster import Cluster, Department
 
-from cli.show import Failure
+from cli.output import Failure
 from faults.load import check_all, may_pass, offer, wait_for
 from faults.network import Network
 

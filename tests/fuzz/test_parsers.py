@@ -9,27 +9,26 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from builders import Consortium
 from hypothesis import given
 from hypothesis import strategies as st
-from recorded import dataset, grant_request
+from support.factories import Consortium
+from support.leveldb_ledger import dataset, grant_request
 
 from audit.openings import Asked, Opening, parse_opening
 from audit.sources import leveldb_files
-from audit.uses import ProvenUses, ShownUses
+from audit.usage_index import ProvenUses, ShownUses
 from consensus import messages as raft
 from contracts import exchanges
-from contracts.catalog import Description, Field, QueryRefused, parse_description, parse_query
-from contracts.catalog import SourceField as SourceField
+from contracts.catalogue import Description, Field, QueryRefused, parse_description, parse_query
+from contracts.catalogue import SourceField as SourceField
 from contracts.grants import parse_grant
-from contracts.machine import candidate, parse_tip
 from contracts.registry import CONTRACTS
+from contracts.state_machine import candidate, parse_tip
 from ledger import blocks, checkpoints, genesis, notes, records, state_tree, tree, witnesses
 from ledger.checkpoints import SIGNED_CHECKPOINT
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.state_tree import StateProof
-from node.exchange.showing import SHOWN, TOLD_ANSWER, TOLD_WANTED, Told, ToldWanted
 from node.exchange.spool import (
     ANSWER,
     RELEASE_HEAD,
@@ -39,6 +38,7 @@ from node.exchange.spool import (
     Resume,
 )
 from node.peers import frames
+from node.privacy.access_log import SHOWN, TOLD_ANSWER, TOLD_WANTED, Told, ToldWanted
 from node.replica.messages import PEER_MESSAGE, Forward
 
 CONSORTIUM = Consortium()

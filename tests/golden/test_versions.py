@@ -11,17 +11,17 @@ from apps.verdicts import Comparison
 from click.testing import CliRunner
 from demo.cluster import Cluster
 from faults.load import settled, verify, wait_for
-from released import VERSIONS, unpack_golden
+from support.releases import VERSIONS, unpack_golden
 from vectors.proof_files import shown_by
 
-from audit.evidence import check_evidence
+from audit.evidence.format import check_evidence
 from audit.proofs.check import check_proof
 from cli.main import main as concordat
 from ledger.genesis import parse_genesis_file
 from node.admin.commands import main as concordat_node
 from node.config import load_config
+from node.credentials.identity import load_identity
 from node.exchange.vault import Provided, Requested, Vault
-from node.shell.identity import load_identity
 
 
 @pytest.fixture(scope="module", params=VERSIONS)

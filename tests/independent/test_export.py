@@ -140,10 +140,10 @@ def check_export(folder: Path) -> dict[str, int]:
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """An export made by the command, of a ledger with more than 256 leaves."""
-    from branches import Branch, write_store
-    from builders import START_MS, Consortium
     from click.testing import CliRunner
-    from recorded import dataset
+    from support.factories import START_MS, Consortium
+    from support.forged_ledgers import Branch, write_store
+    from support.leveldb_ledger import dataset
 
     from cli.main import main
 

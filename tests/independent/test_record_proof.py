@@ -119,7 +119,7 @@ def judge(proof_file: bytes, genesis_file: bytes) -> tuple[str, str, str]:
 @pytest.fixture(scope="module")
 def made(tmp_path_factory: pytest.TempPathFactory) -> dict[str, tuple[bytes, bytes]]:
     """Proof and genesis files of three records, by record id."""
-    from recorded import record_ledger
+    from support.leveldb_ledger import record_ledger
 
     from audit.proofs.build import Prover
     from audit.sources.directory import DirectorySource

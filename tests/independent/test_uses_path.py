@@ -100,7 +100,7 @@ def accused_of(statement: Any) -> str:
 
 @pytest.mark.parametrize("uses", [USES, USES[:1], []], ids=["five", "one", "none"])
 def test_a_path_leads_to_the_root_by_other_means(uses: list[bytes]) -> None:
-    from audit.uses import Due, OpenedTags, extended, proven_uses, result
+    from audit.usage_index import Due, OpenedTags, extended, proven_uses, result
     from contracts.exchanges import Receipt, subjects_root
     from ledger.codec import encode
 

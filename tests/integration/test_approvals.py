@@ -7,22 +7,22 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import node_loop
 import pytest
 from demo.cluster import free_ports
+from support import event_loop
 
-from audit.policies import automatic_decisions
+from audit.reports.policy_replay import automatic_decisions
 from contracts.grants import Grant, GrantAmend, grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
+from node.admin.dev import YEAR_MS, _found, _put, _sample
 from node.config import load_config
-from node.exchange import approvals
+from node.exchange import auto_approval
 from node.exchange.consumer import Wanted
-from node.http.service import Service
-from node.operator.dev import YEAR_MS, _found, _put, _sample
 from node.replica.ports import Accepted, Rejected
 from node.runtime.node import Node, Unknown
 from node.server.wiring import running
+from node.tasks.department import Service
 
 POLICY = """
 @id("a-few-rows")
@@ -56,7 +56,7 @@ def run(folder: Path, scene: Callable[[Service, Service, bytes], Awaitable[None]
             await scene(services[0], services[1], plain)
 
     _found(folder, names, f"127.0.0.1:{port}")
-    node_loop.run(play())
+    event_loop.run(play())
 
 
 async def more_of(consumer: Service, first: bytes) -> list[bytes]:
@@ -85,7 +85,7 @@ def refuse_once(node: Node, kind: bytes, monkeypatch: pytest.MonkeyPatch) -> lis
 def test_a_request_is_decided_by_policy_after_a_full_queue_and_that_holds_before_an_auditor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(approvals, "AGAIN_S", 0.0)
+    monkeypatch.setattr(auto_approval, "AGAIN_S", 0.0)
 
     async def scene(provider: Service, consumer: Service, plain: bytes) -> None:
         refused = refuse_once(provider.node, b"grant.permit", monkeypatch)

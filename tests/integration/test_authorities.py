@@ -19,9 +19,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from demo.cluster import Cluster, Department, program
 from faults.load import wait_for
-from founding import found_here
+from support.in_process_cluster import found_here
 
-from audit.sources.authorities import remedy_for
+from audit.sources.ca_bundle import remedy_for
 
 
 def issue(folder: Path, days: tuple[int, int] = (-1, 30)) -> None:

@@ -12,26 +12,26 @@ from typing import Any
 
 import httpx2
 import msgpack
-import node_loop
 import pytest
 import yaml
 from demo.cluster import Cluster, free_ports
-from founding import found_here
+from support import event_loop
+from support.in_process_cluster import found_here
 
 from cli.xroad import Half, half_of, imported, records
 from contracts.exchanges import TOTAL_MAX
 from contracts.grants import Grant, GrantDecision, grant
 from ledger.records import Record
+from node.admin.dev import YEAR_MS, _found, _put, _sample
 from node.config import load_config
 from node.exchange import bulk
 from node.exchange.bulk import BATCH_ITEMS, FLYING_MAX
 from node.http.app import make_app
-from node.http.bulk import MALFORMED_MAX, MSGPACK, NDJSON, PART_ENTRIES
-from node.http.service import Service
-from node.operator.dev import YEAR_MS, _found, _put, _sample
+from node.http.routes.bulk import MALFORMED_MAX, MSGPACK, NDJSON, PART_ENTRIES
 from node.replica import ports
 from node.runtime.node import Unknown
 from node.server.wiring import running
+from node.tasks.department import Service
 
 COUNT = 2 * BATCH_ITEMS + 7
 SMALL = 100
@@ -124,7 +124,7 @@ def run(folder: Path, scene: Callable[[Sides], Awaitable[None]]) -> None:
 
     if not (folder / names[0]).exists():
         _found(folder, names, f"127.0.0.1:{port}")
-    node_loop.run(play())
+    event_loop.run(play())
 
 
 def test_a_stream_is_written_once_however_often_it_is_sent(tmp_path: Path) -> None:
@@ -184,7 +184,7 @@ def test_a_stream_can_be_sent_again_to_another_node_of_the_department(
                 assert counts(answer) == (count, count - known, known, 0)
             assert first.known().exchanges == 9
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 @pytest.mark.slow

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
-import signing
+from support import id_tokens
 from test_gateway import Pair, run
 from test_indexing import EVERY_SECOND, published
 from test_people import ADA, CLEO, decided, granted, only_when_asked, opened, use
@@ -12,13 +12,13 @@ from test_people import ADA, CLEO, decided, granted, only_when_asked, opened, us
 from contracts.grants import Grant, GrantApprove, grant
 from contracts.membership import NameIssuer
 from ledger.codec import encode
-from node.exchange import portals
+from node.admin.dev import _put
 from node.exchange.consumer import Wanted
 from node.exchange.errors import ExchangeRefused
-from node.exchange.showing import TOLD, TOLD_ANSWER, ToldWanted
-from node.http.service import Service
-from node.operator.dev import _put
 from node.peers.rpc import RpcError, method_at
+from node.privacy import portal_grants
+from node.privacy.access_log import TOLD, TOLD_ANSWER, ToldWanted
+from node.tasks.department import Service
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +35,7 @@ async def tried(asking: Service, access: Grant, sign_in: str, *people: str) -> s
 
 
 def access_of(pair: Pair) -> Grant:
-    found = portals.newest_access(pair.consumer.node, "service-desk", "registry")
+    found = portal_grants.newest_access(pair.consumer.node, "service-desk", "registry")
     assert found is not None
     return found
 
@@ -46,15 +46,17 @@ def test_a_curious_portal_learns_nothing_by_itself(tmp_path: Path) -> None:
         await use(pair, ADA, case="A-17")
         await published(pair)
         access, portal = access_of(pair), pair.consumer
-        fresh = signing.token(ADA)
+        fresh = id_tokens.token(ADA)
         assert await tried(portal, access, "", ADA) == "sign-in-refused"
         assert await tried(portal, access, fresh, CLEO) == "sign-in-refused"
         assert await tried(portal, access, fresh, ADA, CLEO) == "sign-in-refused"
-        hour_ago = signing.claims(ADA)["iat"] - 3_600
-        replayed = signing.token(ADA, auth_time=hour_ago)
+        hour_ago = id_tokens.claims(ADA)["iat"] - 3_600
+        replayed = id_tokens.token(ADA, auth_time=hour_ago)
         assert await tried(portal, access, replayed, ADA) == "sign-in-old"
-        assert await tried(portal, access, signing.token(ADA, aud="shop"), ADA) == "sign-in-refused"
-        await decided(pair, NameIssuer(signing.issuer(signing.KEYS["Ed25519"])))
+        assert (
+            await tried(portal, access, id_tokens.token(ADA, aud="shop"), ADA) == "sign-in-refused"
+        )
+        await decided(pair, NameIssuer(id_tokens.issuer(id_tokens.KEYS["Ed25519"])))
         assert await tried(portal, access, fresh, ADA) == "sign-in-refused"
         assert access_of(pair).exchanges == 0, "nobody looked"
         await pair.provider.provider.stop()
@@ -75,17 +77,20 @@ def test_a_member_without_a_portal_gets_nothing_from_a_provider_or_a_consumer(
         await use(pair, ADA, case="A-17")
         await published(pair)
         [office], access = pair.others, access_of(pair)
-        assert await tried(office, access, signing.token(ADA), ADA) == "not-the-consumer"
+        assert await tried(office, access, id_tokens.token(ADA), ADA) == "not-the-consumer"
         own_id = await _put(office, "grant.request", access.request, None)
         await _put(pair.provider, "grant.approve", GrantApprove(own_id), None)
         own = Grant(own_id, *(getattr(access, name) for name in Grant.__struct_fields__[1:]))
         async for _ in pair.provider.node.events.heights(-1, certified=True):
-            if portals.newest_access(pair.provider.node, "tax-office", "registry") is not None:
+            if (
+                portal_grants.newest_access(pair.provider.node, "tax-office", "registry")
+                is not None
+            ):
                 break
-        assert await tried(office, own, signing.token(ADA), ADA) == "sign-in-refused"
+        assert await tried(office, own, id_tokens.token(ADA), ADA) == "sign-in-refused"
         exchange_id = pair.receipts()[0].exchange_id
         for portal in ("tax-office", "service-desk"):
-            wanted = ToldWanted(portal, signing.token(ADA), (exchange_id,))
+            wanted = ToldWanted(portal, id_tokens.token(ADA), (exchange_id,))
             with pytest.raises(RpcError, match="sign-in-refused"):
                 await told(office, pair.consumer, wanted)
 
@@ -100,7 +105,7 @@ def test_a_portal_cannot_find_out_about_whom_other_exchanges_are(tmp_path: Path)
         deferred = await granted(pair, disclosure="deferred", deferred_until_ms=ends_ms)
         await use(pair, ADA, case="an investigation", by=deferred)
         ids = (*(each.exchange_id for each in pair.receipts()), bytes(32))
-        wanted = ToldWanted("service-desk", signing.token(ADA), ids)
+        wanted = ToldWanted("service-desk", id_tokens.token(ADA), ids)
         answer = await told(pair.consumer, pair.consumer, wanted)
         assert TOLD_ANSWER.decode(answer) == (None, None, None)
 

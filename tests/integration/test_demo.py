@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from demo import sources
-from planted import betrayed, written
+from support.canaries import betrayed, written
 
 README = Path(__file__).resolve().parent.parent.parent / "README.md"
 DEMO = ("env", f"PYTHONPATH={README.parent / 'examples'}", sys.executable, "-m", "demo")

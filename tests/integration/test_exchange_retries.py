@@ -17,8 +17,8 @@ from node.credentials.record_signer import Draft
 from node.exchange import idempotency_store
 from node.exchange.consumer import Received, Wanted
 from node.exchange.errors import ExchangeRefused
+from node.exchange.idempotency import OtherContent, Retries
 from node.exchange.idempotency_store import RETAINED_MS, IdempotencyStore
-from node.exchange.retries import OtherContent, Retries
 from node.http.app import make_app
 from node.peers import rpc
 from node.replica.ports import Accepted

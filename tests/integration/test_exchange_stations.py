@@ -7,17 +7,17 @@ import pytest
 from starlette.requests import Request
 from test_refused_exchanges import Bench, run
 
-from node.console import exchange
-from node.console.open_grants import OpenGrants
-from node.console.people import People
-from node.console.questions import KnownQuestions
+from node.console.grant_cache import OpenGrants
+from node.console.i18n import Words
+from node.console.inquiry_cache import KnownQuestions
+from node.console.page_context import Visit
+from node.console.pseudonyms import People
 from node.console.sessions import Sessions
-from node.console.visit import Visit
-from node.console.words import Words
+from node.console.views import exchange
 from node.credentials.roles import Role
+from node.credentials.tokens import Token
 from node.exchange.consumer import Wanted
-from node.http.exchanges import requested
-from node.http.tokens import Token
+from node.http.routes.exchanges import requested
 
 
 def test_the_end_of_an_exchange_is_found_within_limits(

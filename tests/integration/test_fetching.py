@@ -4,22 +4,22 @@ import asyncio
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-import node_loop
 import pytest
+from support import event_loop
 from test_retries import DOCUMENT, DRAFT, STEWARD, found
 
-from contracts.catalog import DatasetOffer
+from contracts.catalogue import DatasetOffer
 from contracts.consortium import nodes
+from node.admin.replace_identity import replace_identity
 from node.config import load_config
 from node.credentials.record_signer import Draft
-from node.http.service import Service
-from node.operator.renewal import replace_identity
-from node.peers.routes import OTHER_KEY
+from node.peers.dialer import OTHER_KEY
 from node.replica import ports
 from node.replica.messages import BlocksWanted
-from node.replica.standing import Standing
+from node.replica.rollback_guard import Standing
 from node.server.wiring import running
-from node.shell import fetching
+from node.tasks import block_sync
+from node.tasks.department import Service
 
 NOBODY = "127.0.0.1:9"
 """An address where nobody listens."""
@@ -61,10 +61,10 @@ async def _fetch(folder: Path) -> None:
 async def _asked_for_what_is_not_there(server: Service, caller: Service) -> set[str]:
     codes = set()
     assert caller.node.network is not None
-    for body in (fetching.encode(BlocksWanted(10**6, 10**6)), b"\xc1", b"\x91\x69"):
-        with pytest.raises(fetching.RpcError) as refused:
+    for body in (block_sync.encode(BlocksWanted(10**6, 10**6)), b"\xc1", b"\x91\x69"):
+        with pytest.raises(block_sync.RpcError) as refused:
             await caller.node.network.ask_stranger(
-                server.node.config.rpc.listen, fetching.BLOCKS, body, timeout_s=5
+                server.node.config.rpc.listen, block_sync.BLOCKS, body, timeout_s=5
             )
         codes.add(refused.value.code)
     return codes
@@ -73,8 +73,8 @@ async def _asked_for_what_is_not_there(server: Service, caller: Service) -> set[
 def test_a_node_that_reaches_no_voter_it_knows_fetches_blocks_and_promises_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(fetching, "PAUSE_S", 0.05)
-    node_loop.run(_fetch(tmp_path))
+    monkeypatch.setattr(block_sync, "PAUSE_S", 0.05)
+    event_loop.run(_fetch(tmp_path))
 
 
 async def _remedy_without_known_nodes(config: Path) -> str:
@@ -91,5 +91,5 @@ def test_a_new_node_whose_known_nodes_were_all_replaced_says_how_it_hears_of_its
 ) -> None:
     *_, tourism = found(tmp_path, "health", "housing", "tourism")
     replace_identity(load_config(tourism), rpc_address=None, force=True)
-    remedy = node_loop.run(_remedy_without_known_nodes(tourism))
+    remedy = event_loop.run(_remedy_without_known_nodes(tourism))
     assert "name a present one under [peers]" in remedy

@@ -15,31 +15,31 @@ from typing import Any
 
 import msgspec
 import pytest
-import signing
 import structlog
-from planted import located, needles, written
+from support import id_tokens
+from support.canaries import located, needles, written
 from test_curious_portals import access_of
 from test_gateway import PURPOSE, Pair, run
 from test_indexing import EVE, EVERY_SECOND, asked, published
 from test_people import ADA, CLEO, granted, look, only_when_asked, opened, use
 
-from audit.uses import OpenedTags
+from audit.usage_index import OpenedTags
 from contracts.exchanges import Receipt, Role, commitment
 from contracts.grants import tags_key
-from contracts.indexes import newest_index
 from contracts.subjects import proved_tag
+from contracts.usage_index import newest_index
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
 from node.exchange.consumer import Wanted, query_bytes
 from node.exchange.errors import ExchangeRefused
-from node.exchange.indexing import Indexing
 from node.exchange.vault import Provided, Requested
-from node.http import people
-from node.http.service import Service
-from node.operator.judging import faults_of, offered_fields
+from node.http.routes import my_data
 from node.peers.rpc import RpcError
-from node.shell.store.leveldb import LevelStore
-from node.shell.threads import in_thread
+from node.privacy.usage_index import Indexing
+from node.server.source_monitor import faults_of, offered_fields
+from node.storage.leveldb import LevelStore
+from node.system.threads import in_thread
+from node.tasks.department import Service
 
 pytestmark = pytest.mark.slow
 
@@ -112,7 +112,7 @@ def test_a_member_with_a_list_of_all_identifiers_finds_nobody(
         with pytest.raises(ExchangeRefused, match="purpose-mismatch"):
             await pair.consumer.consumer.exchange(other, timeout_s=10.0)
         await published(pair)
-        await look(pair, signing.token(ADA))
+        await look(pair, id_tokens.token(ADA))
         receipts = pair.receipts()
         entry = pair.consumer.vault.get(receipts[0].exchange_id)
         assert isinstance(entry, Requested)
@@ -216,18 +216,18 @@ def test_a_look_tells_nobody_who_a_nameless_row_was_about_nor_how_much_was_seen(
         nameless, *named = [each.exchange_id for each in pair.receipts()]
         await published(pair)
         asked: list[bytes] = []
-        honest = people._told
+        honest = my_data._told
 
         async def told(service: Service, sign_in: str, consumer: str, wanted: Any) -> Any:
             asked.extend(wanted)
             return await honest(service, sign_in, consumer, wanted)
 
-        monkeypatch.setattr(people, "_told", told)
-        shown = await look(pair, signing.token(ADA))
+        monkeypatch.setattr(my_data, "_told", told)
+        shown = await look(pair, id_tokens.token(ADA))
         in_list = {receipt.exchange_id for each in shown.uses for receipt in each.receipts}
         assert nameless.hex() in in_list
         assert sorted(asked) == sorted(named)
-        assert (await look(pair, signing.token("SYN-9999"))).uses == []
+        assert (await look(pair, id_tokens.token("SYN-9999"))).uses == []
         much, nothing = pair.receipts()[-2:]
         sizes = [(each.rows, each.size_bytes, each.subjects) for each in (much, nothing)]
         assert sizes == [(10, 50_000, 10)] * 2

@@ -5,12 +5,12 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from builders import Consortium
-from recorded import record_ledger
+from support.factories import Consortium
+from support.leveldb_ledger import record_ledger
 
 from audit.sources.directory import DirectorySource
 from audit.sources.leveldb_files import live_logs, read_live
-from audit.verify import Audit, Report, Unreadable
+from audit.verify.verifier import Audit, Report, Unreadable
 
 POSITIONS = 200
 

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import node_loop
 import pytest
 from demo.cluster import free_ports
+from support import event_loop
 
 from contracts.emergencies import EmergencyReview
 from contracts.exchanges import (
@@ -32,26 +32,26 @@ from ledger.genesis import Setting
 from ledger.records import RecordLeaf, assemble_record, parse_leaf
 from ledger.statements import exchange_request_statement
 from ledger.types import LeafIndex
+from node.admin.dev import _found, _put, _sample
 from node.config import load_config
 from node.credentials.record_signer import Draft
+from node.credentials.tokens import Token
 from node.errors import Unavailable
 from node.exchange.batcher import ReceiptTerms
 from node.exchange.consumer import Received, Wanted
 from node.exchange.errors import ExchangeRefused
-from node.exchange.preparing import NO_SUBJECTS
 from node.exchange.provider import Provider
+from node.exchange.response_builder import NO_SUBJECTS
 from node.exchange.spool import ReleaseHead, Resume
 from node.exchange.vault import Unfinished
 from node.http.problems import Problem
-from node.http.service import Service
-from node.http.tokens import Token
-from node.http.writing import ended_by, stopping, take_record
-from node.operator.dev import _found, _put, _sample
+from node.http.submit import ended_by, stopping, take_record
 from node.peers.frames import Request
 from node.peers.rpc import Part, RpcError, RpcServer
 from node.replica.ports import Rejected
 from node.runtime.node import Unknown
 from node.server.wiring import running
+from node.tasks.department import Service
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ROWS = 9_000
@@ -152,7 +152,7 @@ def run(
     _found(folder, names, f"127.0.0.1:{port}", settings=tuple(agreed))
     if prepare is not None:
         prepare(folder)
-    node_loop.run(play())
+    event_loop.run(play())
 
 
 def test_an_exchange_is_receipted_checked_and_acknowledged(tmp_path: Path) -> None:

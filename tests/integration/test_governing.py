@@ -10,8 +10,8 @@ import pytest
 from concordat_client import Client
 from demo.cluster import Cluster, DemoFailed, Department, program, run
 from faults.load import offer, settled, verify, wait_for
-from founding import found_here, recovery_of
-from governing import admitted, decided, newcomer
+from support.in_process_cluster import found_here, recovery_of
+from support.proposals import admitted, decided, newcomer
 
 pytestmark = pytest.mark.slow
 

@@ -7,22 +7,22 @@ from contextlib import AsyncExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
 
-import node_loop
 import pytest
 from demo.cluster import free_ports
+from support import event_loop
 from test_gateway import PURPOSE, Pair, run
 from test_large import LONG_MS, ONE, fill, limit
 
 from contracts.grants import GrantApprove, grant
 from ledger.genesis import Setting
+from node.admin.dev import _found, _put, _sample
 from node.config import load_config
 from node.exchange.consumer import Received, Wanted
 from node.exchange.errors import ExchangeRefused
-from node.exchange.preparing import SHORT_MAX
+from node.exchange.response_builder import SHORT_MAX
 from node.exchange.source_pool import THREADS_MAX
-from node.http.service import Service
-from node.operator.dev import _found, _put, _sample
 from node.server.wiring import running
+from node.tasks.department import Service
 
 LONG_LIST = {"id_number": {"in": [f"SYN-{number:04}" for number in range(SHORT_MAX + 1)]}}
 
@@ -74,7 +74,7 @@ def test_a_consumer_that_never_reads_leaves_places_for_the_others(tmp_path: Path
     _found(tmp_path, NAMES, f"127.0.0.1:{port}", settings=settings)
     fill(tmp_path, rows=1_500, name_bytes=4_000)
     limit(tmp_path, exchanges_in_flight_max=PLACES, source_timeout_ms=60_000)
-    node_loop.run(play())
+    event_loop.run(play())
 
 
 @contextmanager

@@ -15,8 +15,8 @@ import pytest
 from cryptography import x509
 from demo.cluster import Cluster, Department
 from faults.load import offer, wait_for
-from founding import found_here
-from machine import needs_device, needs_tool
+from support.in_process_cluster import found_here
+from support.requirements import needs_device, needs_tool
 
 from node.http.problems import SAFE_HEADERS
 from node.peers.tls import own_certificate

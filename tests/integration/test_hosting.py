@@ -15,12 +15,12 @@ import httpx2
 import pytest
 from demo.cluster import Cluster, DemoFailed, Department, program, run
 from faults.load import settled, verify, wait_for
-from founding import ROLES, found_here, recovery_of
-from governing import decided
-from operators_page import page_command
+from support.in_process_cluster import ROLES, found_here, recovery_of
+from support.proposals import decided
+from support.runbook_commands import page_command
 
-from cli.show import Failure
-from node.http.tokens import Tokens
+from cli.output import Failure
+from node.credentials.tokens import Tokens
 
 pytestmark = pytest.mark.slow
 

@@ -12,9 +12,9 @@ import msgspec
 import pytest
 from demo.cluster import Cluster, Department, program, run
 from faults.load import offer, settled, verify, wait_for
-from founding import found_here
+from support.in_process_cluster import found_here
 
-from contracts.catalog import DatasetOffer, DatasetWithdraw, Description, Field
+from contracts.catalogue import DatasetOffer, DatasetWithdraw, Description, Field
 from contracts.exchanges import QUERY_BYTES_MAX
 from ledger.attachments import attach_document
 from ledger.checkpoints import from_note

@@ -7,27 +7,27 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import node_loop
 import pytest
 from demo.cluster import Cluster
-from founding import found_here
+from support import event_loop
+from support.in_process_cluster import found_here
 from test_gateway import Pair, run
 from test_subject_tags import asked_for, known_to
 
 from audit.proofs.check import check_proof
-from audit.uses import OpenedTags, due, extended, result, uses_of
+from audit.usage_index import OpenedTags, due, extended, result, uses_of
 from contracts.exchanges import Receipt, subjects_root
 from contracts.grants import grant
-from contracts.indexes import IndexState, newest_index
 from contracts.subjects import subject_tag
+from contracts.usage_index import IndexState, newest_index
 from ledger.genesis import Setting
 from node.config import load_config
-from node.exchange import indexing
-from node.exchange.indexing import Indexing
 from node.exchange.vault import Provided
-from node.http.service import Service
 from node.peers.rpc import Part, PeerUnavailable, RpcError
+from node.privacy import usage_index
+from node.privacy.usage_index import Indexing
 from node.server.wiring import running
+from node.tasks.department import Service
 
 ADA, EVE = "SYN-0001", "SYN-0002"
 EVERY_SECOND = (Setting("index-every-ms", 1_000),)
@@ -36,7 +36,7 @@ EVERY_SECOND = (Setting("index-every-ms", 1_000),)
 @pytest.fixture(autouse=True)
 def only_when_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each node looks once as it begins. The tests say when it looks again."""
-    monkeypatch.setattr(indexing, "LOOK_S", 3_600.0)
+    monkeypatch.setattr(usage_index, "LOOK_S", 3_600.0)
 
 
 def index_of(service: Service) -> IndexState | None:
@@ -121,8 +121,8 @@ def test_a_node_that_stops_waits_for_no_index_that_rests(
             loop.call_soon_threadsafe(begun.set)
             return extended(*found)
 
-        monkeypatch.setattr(indexing, "extended", noted)
-        monkeypatch.setattr(indexing, "REST", 1_000_000)
+        monkeypatch.setattr(usage_index, "extended", noted)
+        monkeypatch.setattr(usage_index, "REST", 1_000_000)
         publishing = asyncio.create_task(published(pair))
         await begun.wait()
         publishing.cancel()
@@ -179,7 +179,7 @@ def test_a_provider_that_never_ends_its_answer_keeps_a_look_for_a_short_time_onl
         async for part in (honest if asked_for.is_set() else endless)(self, sender, body):
             yield part
 
-    monkeypatch.setattr(indexing, "COUNT_S", 0.2)
+    monkeypatch.setattr(usage_index, "COUNT_S", 0.2)
     monkeypatch.setattr(Indexing, "serve_tags", served)
 
     async def scene(pair: Pair) -> None:
@@ -206,8 +206,8 @@ def test_a_node_stops_while_a_provider_never_ends_its_answer(
             yield b"\x91"
             await asyncio.sleep(0.01)
 
-    monkeypatch.setattr(indexing, "LOOK_S", 0.1)
-    monkeypatch.setattr(indexing, "COUNT_S", 3_600.0)
+    monkeypatch.setattr(usage_index, "LOOK_S", 0.1)
+    monkeypatch.setattr(usage_index, "COUNT_S", 3_600.0)
     monkeypatch.setattr(Indexing, "serve_tags", endless)
 
     async def scene(pair: Pair) -> None:
@@ -267,4 +267,4 @@ def test_the_nodes_of_a_department_open_each_others_receipts_and_nobody_else_may
             found = await asyncio.to_thread(one.indexing._opened, "registry", ledger_id, in_bulk)
             assert found == [None], "no node could open it, so none is asked"
 
-    node_loop.run(play())
+    event_loop.run(play())

@@ -5,8 +5,8 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 
 import httpx2
-import node_loop
 import pytest
+from support import event_loop
 from test_fetching import _written as written
 from test_retries import found
 
@@ -14,12 +14,12 @@ from ledger.records import parse_leaf
 from ledger.store_keys import find_header, read_leaf
 from node.config import Config, load_config
 from node.credentials.roles import Role
+from node.credentials.tokens import Tokens
 from node.http.server import AppServer
-from node.http.service import Service
-from node.http.tokens import Tokens
 from node.server.main import listen
 from node.server.wiring import running
-from node.shell import joining
+from node.tasks import state_sync
+from node.tasks.department import Service
 
 DAY_MS = 86_400_000
 
@@ -55,7 +55,7 @@ async def _join(folder: Path) -> None:
     async with AsyncExitStack() as stack:
         first, _ = [await stack.enter_async_context(running(each)) for each in (health, housing)]
         height = await written(first, 12)
-        store = await joining.open_store(tourism, health.rpc.listen)
+        store = await state_sync.open_store(tourism, health.rpc.listen)
     # Nobody else runs now, so the older blocks cannot come.
     async with running(tourism, store) as new:
         assert new.node.events.height == height
@@ -83,7 +83,7 @@ async def _join(folder: Path) -> None:
 def test_a_node_serves_with_a_copied_state_and_says_what_is_still_to_come(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(joining, "LEAVES_MIN", 10)
+    monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
     monkeypatch.setattr("node.runtime.node.WHOLE_S", 0.05)
 
     async def write_nothing(*_: object) -> None:
@@ -91,7 +91,7 @@ def test_a_node_serves_with_a_copied_state_and_says_what_is_still_to_come(
 
     monkeypatch.setattr("node.server.wiring.announce", write_nothing)
     monkeypatch.setattr("node.server.wiring.Noting.run", write_nothing)
-    node_loop.run(_join(tmp_path))
+    event_loop.run(_join(tmp_path))
 
 
 async def _use_at_once(folder: Path) -> None:
@@ -100,7 +100,7 @@ async def _use_at_once(folder: Path) -> None:
     async with AsyncExitStack() as stack:
         first, _ = [await stack.enter_async_context(running(each)) for each in (health, housing)]
         height = await written(first, 12)
-        store = await joining.open_store(tourism, health.rpc.listen)
+        store = await state_sync.open_store(tourism, health.rpc.listen)
         new = await stack.enter_async_context(running(tourism, store))
         height = await written(new, 1)
         end = find_header(new.node.store.get, height)
@@ -122,9 +122,9 @@ async def _use_at_once(folder: Path) -> None:
 def test_an_app_gets_and_checks_what_came_since_while_older_blocks_are_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(joining, "LEAVES_MIN", 10)
-    monkeypatch.setattr("node.replica.history.History.ask", lambda *_: None)
-    node_loop.run(_use_at_once(tmp_path))
+    monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
+    monkeypatch.setattr("node.replica.backfill.History.ask", lambda *_: None)
+    event_loop.run(_use_at_once(tmp_path))
 
 
 async def _begin_anew(folder: Path) -> None:
@@ -133,8 +133,8 @@ async def _begin_anew(folder: Path) -> None:
     async with AsyncExitStack() as stack:
         first, _ = [await stack.enter_async_context(running(each)) for each in (health, housing)]
         height = await written(first, 12)
-        (await joining.open_store(tourism, health.rpc.listen)).close()
-        store = await joining.open_store(tourism, joining.NOBODY)
+        (await state_sync.open_store(tourism, health.rpc.listen)).close()
+        store = await state_sync.open_store(tourism, state_sync.NOBODY)
         new = await stack.enter_async_context(running(tourism, store))
         assert not new.node.replica.blocks_missing
         async with asyncio.timeout(40):
@@ -146,8 +146,8 @@ async def _begin_anew(folder: Path) -> None:
 def test_a_node_that_must_not_go_on_with_a_copied_state_executes_every_block(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(joining, "LEAVES_MIN", 10)
-    node_loop.run(_begin_anew(tmp_path))
+    monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
+    event_loop.run(_begin_anew(tmp_path))
 
 
 async def _look(folder: Path) -> None:
@@ -164,10 +164,10 @@ async def _look(folder: Path) -> None:
         # A leader that lies about the length of the log makes no node give its blocks away.
         assert other.node.network is not None
         assert other.node.network.connected
-        assert await joining.find_offer(other.node) is None
+        assert await state_sync.find_offer(other.node) is None
         new = await stack.enter_async_context(running(tourism))
         async with asyncio.timeout(40):
-            giver = await joining.find_giver(new.node, tried=False)
+            giver = await state_sync.find_giver(new.node, tried=False)
         assert giver in (health.rpc.listen, housing.rpc.listen)
 
 
@@ -175,7 +175,7 @@ async def _look(folder: Path) -> None:
 def test_a_node_that_lacks_nearly_all_of_the_ledger_finds_a_member_with_a_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(joining, "LEAVES_MIN", 10)
-    monkeypatch.setattr(joining, "LOOK_S", 0.05)
-    monkeypatch.setattr("node.replica.catching_up.ANSWERS_PER_TICK_MAX", 0)  # it stays behind
-    node_loop.run(_look(tmp_path))
+    monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
+    monkeypatch.setattr(state_sync, "LOOK_S", 0.05)
+    monkeypatch.setattr("node.replica.block_sync.ANSWERS_PER_TICK_MAX", 0)  # it stays behind
+    event_loop.run(_look(tmp_path))

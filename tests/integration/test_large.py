@@ -162,7 +162,7 @@ def test_rows_without_values_are_no_answer_whatever_the_receipt_says(
         return [encode(Answer(tuple(fields), tuple(() for _ in rows)))]
 
     async def scene(pair: Pair) -> None:
-        monkeypatch.setattr("node.exchange.preparing.chunks_of", emptied)
+        monkeypatch.setattr("node.exchange.response_builder.chunks_of", emptied)
         assert await pair.refused(ONE) == "malformed-answer"
 
     run(tmp_path, scene)
@@ -259,7 +259,7 @@ def test_a_large_result_takes_no_more_memory_than_a_few_chunks(tmp_path: Path) -
 def test_an_app_compares_many_pages_of_rows_with_the_receipt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.http.exchanges.PAGE_CHUNKS", 3)
+    monkeypatch.setattr("node.http.routes.exchanges.PAGE_CHUNKS", 3)
 
     async def read(client: AsyncClient, answer: ClientAnswer) -> int:
         return len([row async for row in client.rows(answer)])
@@ -295,7 +295,7 @@ def test_an_app_compares_many_pages_of_rows_with_the_receipt(
 def test_the_last_page_of_rows_can_be_read_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.http.exchanges.PAGE_CHUNKS", 3)
+    monkeypatch.setattr("node.http.routes.exchanges.PAGE_CHUNKS", 3)
 
     async def scene(pair: Pair) -> None:
         service = pair.consumer

@@ -18,10 +18,10 @@ import httpx2
 import pytest
 from demo.cluster import Cluster, program
 from faults.load import offer, settled, verify, wait_for
-from founding import found_here, recovery_of
-from operators_page import commands_in, page_text, passages
+from support.in_process_cluster import found_here, recovery_of
+from support.runbook_commands import commands_in, page_text, passages
 
-from cli.show import Failure
+from cli.output import Failure
 
 pytestmark = pytest.mark.slow
 

@@ -15,18 +15,18 @@ from apps.test_browser import compare
 from concordat_client import Answer, Client
 from demo.cluster import Cluster, Department, free_ports, program
 from faults.load import offer, settled, wait_for
-from founding import found_here, recovery_of
-from operators_page import page_command
+from support.in_process_cluster import found_here, recovery_of
+from support.runbook_commands import page_command
 from test_bulk import Sides, counts, lines, run
 from test_gateway import Pair
 from test_indexing import asked, counted, published
 
-from cli.show import Failure
+from cli.output import Failure
 from ledger.genesis import Setting
+from node.admin import disaster_recovery
+from node.admin.dev import _found
 from node.config import load_config
-from node.exchange import indexing
-from node.operator import continuing
-from node.operator.dev import _found
+from node.privacy import usage_index
 
 pytestmark = pytest.mark.slow
 
@@ -220,7 +220,7 @@ def test_the_rest_continues_a_ledger_whose_voters_are_lost(
 def test_a_provider_that_returns_enters_dropped_exchanges_again_and_its_index_is_right(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(indexing, "LOOK_S", 3_600.0)  # each node looks when the scene says so
+    monkeypatch.setattr(usage_index, "LOOK_S", 3_600.0)  # each node looks when the scene says so
     names = ("registry", "service-desk")
     every_second = (Setting("index-every-ms", 1_000),)
     _found(tmp_path, names, f"127.0.0.1:{free_ports(3)[0]}", settings=every_second)
@@ -238,10 +238,10 @@ def test_a_provider_that_returns_enters_dropped_exchanges_again_and_its_index_is
 
     run(tmp_path, scene(known=0, count=5))
     configs = [load_config(tmp_path / name / "node.toml") for name in names]
-    file = continuing.draft(configs[0], suspended=())
+    file = disaster_recovery.draft(configs[0], suspended=())
     for config in configs:
-        file = continuing.sign(config, file)
+        file = disaster_recovery.sign(config, file)
     run(tmp_path, scene(known=5, count=8))
     for config in configs:
-        continuing.move(config, file)
+        disaster_recovery.move(config, file)
     run(tmp_path, scene(known=5, count=8))

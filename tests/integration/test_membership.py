@@ -12,7 +12,7 @@ import httpx2
 import pytest
 from demo.cluster import Cluster, DemoFailed, Department, program, run
 from faults.load import offer, settled, verify, wait_for
-from founding import found_here, recovery_of
+from support.in_process_cluster import found_here, recovery_of
 
 pytestmark = pytest.mark.slow
 

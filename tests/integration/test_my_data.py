@@ -12,14 +12,14 @@ from typing import Any
 
 import httpx2
 import pytest
-import signing
+from support import id_tokens
 from test_gateway import Pair, run
 from test_indexing import EVERY_SECOND, published
 from test_people import ADA, CLEO, only_when_asked, opened, use
 
-from node.console import my_data
-from node.console.frame import ANONYMOUS_THREADS_MAX, Console
-from node.console.openid import Returned
+from node.console.app import ANONYMOUS_THREADS_MAX, Console
+from node.console.oidc import Returned
+from node.console.views import my_data
 from node.peers.rpc import RpcError
 
 __all__ = ["only_when_asked"]
@@ -35,12 +35,12 @@ class Visitors:
         monkeypatch.setattr(my_data, "_client", lambda *_: client)
 
     async def _returned(self, _: Any) -> Returned:
-        return Returned({"iss": signing.URL, "name": "Ada Example"}, self.token, my_data.HOME)
+        return Returned({"iss": id_tokens.URL, "name": "Ada Example"}, self.token, my_data.HOME)
 
     @asynccontextmanager
     async def sign_in(self, number: str, **claims: Any) -> AsyncIterator[httpx2.AsyncClient]:
         """A browser in which this person has just signed in."""
-        self.token = signing.token(number, **claims)
+        self.token = id_tokens.token(number, **claims)
         transport = httpx2.ASGITransport(self.console)
         async with httpx2.AsyncClient(transport=transport, base_url="http://node") as browser:
             answer = await browser.get("/my-data/sign-in/return")
@@ -144,7 +144,7 @@ def test_a_sign_in_that_fails_is_explained_to_a_person_and_not_to_an_operator(
     async def scene(pair: Pair) -> None:
         await opened(pair)
         visitors = Visitors(pair, monkeypatch)
-        visitors.token = signing.token(ADA, aud="shop")
+        visitors.token = id_tokens.token(ADA, aud="shop")
         transport = httpx2.ASGITransport(visitors.console)
         async with httpx2.AsyncClient(transport=transport, base_url="http://node") as browser:
             answer = await browser.get("/my-data/sign-in/return")

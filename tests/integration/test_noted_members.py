@@ -3,12 +3,12 @@
 import asyncio
 from pathlib import Path
 
-import node_loop
+from support import event_loop
 from test_retries import found
 
 from node.config import load_config
 from node.server.wiring import running
-from node.shell.fetching import MEMBERS_FILE, Fetching, addresses_outside
+from node.tasks.block_sync import MEMBERS_FILE, Fetching, addresses_outside
 
 
 def test_a_node_notes_the_members_once_more_when_it_stops(tmp_path: Path) -> None:
@@ -34,7 +34,7 @@ def test_a_node_notes_the_members_once_more_when_it_stops(tmp_path: Path) -> Non
             assert watching.cancelled()
             assert list(addresses_outside(health).values()) == [housing.rpc.listen]
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 def test_the_last_note_waits_for_one_that_is_being_written(tmp_path: Path) -> None:
@@ -61,4 +61,4 @@ def test_the_last_note_waits_for_one_that_is_being_written(tmp_path: Path) -> No
             await asyncio.wait([watching])
             assert written == ["older", "newer"]
 
-    node_loop.run(scene())
+    event_loop.run(scene())

@@ -9,37 +9,37 @@ from email.message import EmailMessage
 from pathlib import Path
 
 import msgspec
-import node_loop
 import pytest
 from click.testing import CliRunner, Result
 from demo.cluster import Cluster
-from founding import found_here, founded
-from mail_server import MailServer, mail_server
+from support import event_loop
+from support.in_process_cluster import found_here, founded
+from support.smtp_server import MailServer, mail_server
 from test_authorities import issue
 from test_refused_exchanges import Bench, run
 
-from contracts.catalog import DatasetOffer, Description, Field
+from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.governance import Propose
 from contracts.grants import GrantReply, GrantRequest
+from contracts.inquiries import QuestionAnswer, QuestionAsk
 from contracts.limits import Limits
 from contracts.membership import ChangeSetting
-from contracts.questions import QuestionAnswer, QuestionAsk
 from ledger.codec import Format, encode
 from ledger.types import Identifier
 from node.admin.commands import main
 from node.config import MailSection, load_config
-from node.console import notices, open_grants, questions
-from node.console.notices import ANNOUNCED_FILE, LOOKS_MISSED, Notices
-from node.console.open_grants import OpenGrants
-from node.console.questions import KnownQuestions
+from node.console import grant_cache, inquiry_cache, notifications
+from node.console.grant_cache import OpenGrants
+from node.console.inquiry_cache import KnownQuestions
+from node.console.notifications import ANNOUNCED_FILE, LOOKS_MISSED, Notices
 from node.credentials.record_signer import Draft
 from node.errors import Unavailable
-from node.exchange.asking import TOPIC
-from node.http.reading import snapshot_of
-from node.http.service import Service
+from node.http.pagination import snapshot_of
+from node.privacy.inquiries import TOPIC
 from node.replica.ports import Accepted
 from node.server.wiring import running
-from node.shell import mailing
+from node.tasks import mail as mailing
+from node.tasks.department import Service
 
 TO = "stewards@registry.example"
 
@@ -84,10 +84,10 @@ def test_each_thing_is_announced_once_and_once_more_before_its_deadline(
             await Notices(service, OpenGrants()).look()  # as after a restart
             assert len(server.mails) == 1
 
-            monkeypatch.setattr(notices, "LAST_MS", 2**50)  # its deadline is near now
+            monkeypatch.setattr(notifications, "LAST_MS", 2**50)  # its deadline is near now
             await looking.look()
             assert len(server.mails) == 1, "the same department has just caused one"
-            monkeypatch.setattr(notices, "AGAIN_MS", 0)
+            monkeypatch.setattr(notifications, "AGAIN_MS", 0)
             for _ in range(2):
                 await looking.look()
             assert len(server.mails) == 2
@@ -139,7 +139,7 @@ def test_a_mail_waits_for_its_server_and_votes_go_to_delegates(tmp_path: Path) -
 def test_many_questions_of_one_department_hide_nobody_elses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(questions, "READ_MAX", 3)
+    monkeypatch.setattr(inquiry_cache, "READ_MAX", 3)
 
     async def scene(bench: Bench) -> None:
         question = QuestionAsk("registry", "rate", None, 0, "Why?")
@@ -156,7 +156,7 @@ def test_many_questions_of_one_person_hide_nobody_elses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A portal asks for all people of a city."""
-    monkeypatch.setattr(questions, "READ_MAX", 3)
+    monkeypatch.setattr(inquiry_cache, "READ_MAX", 3)
 
     async def scene(bench: Bench) -> None:
         def open_to(department: str) -> list[bytes]:
@@ -186,7 +186,7 @@ def test_many_questions_of_one_person_hide_nobody_elses(
 def test_many_requests_of_one_department_hide_nobody_elses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(open_grants, "READ_MAX", 2)
+    monkeypatch.setattr(grant_cache, "READ_MAX", 2)
 
     async def scene(bench: Bench) -> None:
         about = Description("Flats", "", (Field("flat", "text", "number"),), None)
@@ -211,8 +211,8 @@ def test_many_requests_of_one_department_hide_nobody_elses(
 def test_the_node_sends_by_itself_and_says_if_it_cannot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(notices, "LOOK_S", 0.05)
-    monkeypatch.setattr(notices, "WAIT_S_MAX", 0.05)
+    monkeypatch.setattr(notifications, "LOOK_S", 0.05)
+    monkeypatch.setattr(notifications, "WAIT_S_MAX", 0.05)
 
     async def scene(bench: Bench) -> None:
         with mail_server() as server:
@@ -248,7 +248,7 @@ async def caught_up(service: Service, other: Service) -> None:
 def test_of_a_departments_nodes_one_sends_until_another_takes_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(notices, "AGAIN_MS", 0)
+    monkeypatch.setattr(notifications, "AGAIN_MS", 0)
     cluster = Cluster(
         tmp_path, {"health": "Health Commission", "housing": "Housing Bureau", "reserve": ""}
     )
@@ -300,7 +300,7 @@ def test_of_a_departments_nodes_one_sends_until_another_takes_over(
             assert server.mails[-1]["Subject"].endswith("(1)")  # the other is known
 
     with mail_server() as server:
-        node_loop.run(play(server))
+        event_loop.run(play(server))
 
 
 @pytest.fixture
@@ -338,7 +338,7 @@ def test_a_mail_server_that_never_finishes_is_given_up(
     with socket.create_server(("127.0.0.1", 0)) as silent:
         mail = MailSection(server=f"127.0.0.1:{silent.getsockname()[1]}", security="none")
         with pytest.raises(Unavailable, match="has not taken a mail within"):
-            node_loop.run(mailing.deliver(replace(config, mail=mail), EmailMessage()))
+            event_loop.run(mailing.deliver(replace(config, mail=mail), EmailMessage()))
 
 
 def test_doctor_asks_the_mail_server_and_shows_no_password(

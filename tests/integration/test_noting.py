@@ -9,10 +9,10 @@ from test_openings import shown
 from test_refused_exchanges import Bench, run
 
 from node.console.sessions import Sessions
-from node.http.tokens import Tokens
-from node.operator import noting
-from node.operator.checks import BACKUP_FILE
-from node.operator.noting import Noting
+from node.credentials.tokens import Tokens
+from node.server import admin_log
+from node.server.admin_log import Noting
+from node.tasks.health_checks import BACKUP_FILE
 
 pytestmark = pytest.mark.slow
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def alone(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node's own minute never comes."""
-    monkeypatch.setattr(noting, "NOTE_S", 3_600.0)
+    monkeypatch.setattr(admin_log, "NOTE_S", 3_600.0)
 
 
 async def noted(bench: Bench, looking: Noting) -> list[str]:

@@ -9,7 +9,7 @@ from support.audit_tables import query_ledger
 from test_refused_exchanges import ONE, TWO, Bench, Row, run
 
 from audit.openings import Opening, parse_openings
-from audit.subjects import Recount, recount
+from audit.reports.subject_counts import Recount, recount
 from contracts.grants import GrantAmend, GrantApprove, grant, tags_key
 from contracts.limits import Limits
 from node.credentials.roles import Role

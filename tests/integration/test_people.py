@@ -8,25 +8,25 @@ from typing import Any
 import httpx2
 import msgspec
 import pytest
-import signing
+from support import id_tokens
 from test_gateway import PURPOSE, Pair, run
 from test_indexing import EVERY_SECOND, published
 
 from audit.proofs.check import check_proof
-from audit.uses import ShownUses
-from contracts.catalog import PEOPLES_USES
+from audit.usage_index import ShownUses
+from contracts.catalogue import PEOPLES_USES
 from contracts.governance import Ballot, Propose, proposal
 from contracts.grants import Grant, GrantApprove, GrantDecision, GrantRequest, grant
 from contracts.membership import Action, NameIssuer, RetireDepartment
 from contracts.state import View, held_list
-from node.exchange import indexing, portals, signing_in
+from node.admin.dev import YEAR_MS, _put
+from node.credentials.tokens import Token
 from node.exchange.consumer import Received, Wanted
-from node.http import people
 from node.http.app import make_app
-from node.http.people_models import MissingView, OfficeView, PersonsUsesView, UsesWanted
 from node.http.problems import Problem
-from node.http.tokens import Token
-from node.operator.dev import YEAR_MS, _put
+from node.http.routes import my_data
+from node.http.schemas.my_data import MissingView, OfficeView, PersonsUsesView, UsesWanted
+from node.privacy import id_token, portal_grants, usage_index
 
 ADA, BEN, CLEO = "SYN-0001", "SYN-0104", "SYN-0003"
 TOKEN = Token("my-data", "portal", "", 2**62)
@@ -35,8 +35,8 @@ TOKEN = Token("my-data", "portal", "", 2**62)
 @pytest.fixture(autouse=True)
 def only_when_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each node looks once as it begins. The tests say when it looks again."""
-    monkeypatch.setattr(indexing, "LOOK_S", 3_600.0)
-    monkeypatch.setattr(portals, "LOOK_S", 3_600.0)
+    monkeypatch.setattr(usage_index, "LOOK_S", 3_600.0)
+    monkeypatch.setattr(portal_grants, "LOOK_S", 3_600.0)
 
 
 async def decided(pair: Pair, action: Action) -> None:
@@ -56,12 +56,12 @@ async def decided(pair: Pair, action: Action) -> None:
 
 async def opened(pair: Pair, *providers: str) -> None:
     """Name the issuer, and let the nodes open their lists to the portal."""
-    await decided(pair, NameIssuer(signing.issuer()))
+    await decided(pair, NameIssuer(id_tokens.issuer()))
     for provider in providers or ("registry",):
         while True:
             for each in (pair.provider, pair.consumer, *pair.others):
                 await each.portals.look()
-            known = portals.newest_access(pair.consumer.node, "service-desk", provider)
+            known = portal_grants.newest_access(pair.consumer.node, "service-desk", provider)
             if known is not None and known.status == "approved":
                 break
             await asyncio.sleep(0)  # the nodes share this event loop, and a look may do nothing
@@ -89,7 +89,7 @@ async def use(pair: Pair, person: str, *, case: str, official: str = "", by: byt
 
 async def look(pair: Pair, sign_in: str, **period: int) -> PersonsUsesView:
     """Return the list that the portal shows to a person."""
-    return await people.uses(pair.consumer, TOKEN, UsesWanted(sign_in=sign_in, **period))
+    return await my_data.uses(pair.consumer, TOKEN, UsesWanted(sign_in=sign_in, **period))
 
 
 async def refused(pair: Pair, sign_in: str) -> str | None:
@@ -104,21 +104,21 @@ def test_a_person_sees_who_used_her_data_and_then_that_she_has_looked(tmp_path: 
         await opened(pair)
         await use(pair, ADA, case="A-17", official="official-7")
         await published(pair)
-        shown = await look(pair, signing.token(ADA))
+        shown = await look(pair, id_tokens.token(ADA))
         [seen] = shown.uses
         assert (seen.consumer_title, seen.dataset_title) == ("Service Desk", "Residents")
         assert (seen.fields, seen.description) == (["name"], "trying out Concordat")
         assert (seen.case, seen.by, seen.outcome) == ("A-17", "official", "received")
         [receipt] = seen.receipts
         assert receipt.exchange_id == pair.receipts()[0].exchange_id.hex()
-        assert (await look(pair, signing.token(ADA), until_ms=seen.time_ms)).uses == []
+        assert (await look(pair, id_tokens.token(ADA), until_ms=seen.time_ms)).uses == []
         await published(pair)
-        again = await look(pair, signing.token(ADA))
+        again = await look(pair, id_tokens.token(ADA))
         assert [(each.kind, each.count) for each in again.uses] == [("look", 2), ("use", 1)]
         assert again.uses[0].description == "people’s access to their data"
         await pair.consumer.portals.look()
         held = held_list("service-desk", "registry", PEOPLES_USES)
-        assert len(list(portals._listed(pair.consumer.node, held))) == 1
+        assert len(list(portal_grants._listed(pair.consumer.node, held))) == 1
 
     run(tmp_path, scene, settings=EVERY_SECOND)
 
@@ -134,10 +134,10 @@ def test_a_look_reads_no_grant_that_another_member_requested(
 
     async def scene(pair: Pair) -> None:
         await opened(pair)
-        access = portals.newest_access(pair.provider.node, "service-desk", "registry")
+        access = portal_grants.newest_access(pair.provider.node, "service-desk", "registry")
         assert access is not None
         await _put(pair.provider, "grant.request", access.request, None)
-        monkeypatch.setattr(portals, "grant", reading)
+        monkeypatch.setattr(portal_grants, "grant", reading)
         await pair.provider.portals.look()
         assert read == [access.grant_id]
 
@@ -147,17 +147,17 @@ def test_a_look_reads_no_grant_that_another_member_requested(
 @pytest.mark.slow
 def test_the_department_with_the_portal_shows_the_uses_of_its_own_data_too(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
-        portal = [{"department": "registry", "client_id": signing.CLIENT_ID}]
-        await decided(pair, NameIssuer(signing.issuer(portals=portal)))
+        portal = [{"department": "registry", "client_id": id_tokens.CLIENT_ID}]
+        await decided(pair, NameIssuer(id_tokens.issuer(portals=portal)))
         for _ in ("publish and request", "approve"):
             await pair.provider.portals.look()
         await use(pair, ADA, case="A-17")
         await published(pair)
-        wanted = UsesWanted(sign_in=signing.token(ADA))
-        shown = await people.uses(pair.provider, TOKEN, wanted)
+        wanted = UsesWanted(sign_in=id_tokens.token(ADA))
+        shown = await my_data.uses(pair.provider, TOKEN, wanted)
         assert [each.case for each in shown.uses] == ["A-17"]
         await published(pair)
-        again = await people.uses(pair.provider, TOKEN, wanted)
+        again = await my_data.uses(pair.provider, TOKEN, wanted)
         assert [each.kind for each in again.uses] == ["look", "use"]
 
     run(tmp_path, scene, settings=EVERY_SECOND)
@@ -174,7 +174,7 @@ def test_what_a_person_brings_along_decides_whose_list_she_sees(tmp_path: Path) 
         await published(pair)
 
         async def cases(number: Any, **claims: Any) -> list[str | None]:
-            shown = await look(pair, signing.token(number, name="Ada Example", **claims))
+            shown = await look(pair, id_tokens.token(number, name="Ada Example", **claims))
             return [each.case for each in shown.uses if each.kind == "use"]
 
         assert await cases([BEN, ADA]) == ["under the new one", "under the old number"]
@@ -183,9 +183,9 @@ def test_what_a_person_brings_along_decides_whose_list_she_sees(tmp_path: Path) 
         now = time.time()
         child = {"number": CLEO, "until": now + 86_400}
         assert await cases(ADA, represents=child) == ["meant for Ada"]
-        ended = signing.token(ADA, represents={"number": CLEO, "until": now - 86_400})
+        ended = id_tokens.token(ADA, represents={"number": CLEO, "until": now - 86_400})
         assert await refused(pair, ended) == "representation-ended"
-        endless = signing.token(ADA, represents={"number": CLEO})
+        endless = id_tokens.token(ADA, represents={"number": CLEO})
         assert await refused(pair, endless) == "sign-in-refused"
 
     run(tmp_path, scene, settings=EVERY_SECOND)
@@ -201,17 +201,17 @@ def test_comparisons_are_folded_and_deferred_uses_leave_no_trace(tmp_path: Path)
         for number in range(3):
             await use(pair, ADA, case=f"night {number}", by=folded)
         await published(pair)
-        before = await look(pair, signing.token(ADA))
+        before = await look(pair, id_tokens.token(ADA))
         [nightly] = before.uses
         assert (nightly.count, len(nightly.receipts), nightly.case) == (3, 3, None)
         await use(pair, ADA, case="an investigation", by=deferred)
         await published(pair)
-        after = await look(pair, signing.token(ADA))
+        after = await look(pair, id_tokens.token(ADA))
         assert [each.kind for each in after.uses] == ["look", "use"]
         assert deferred.hex() not in after.model_dump_json()
         secret = pair.receipts()[-2].exchange_id
         ids = [each.exchange_id for each in pair.receipts()]
-        told = await people._told(pair.consumer, signing.token(ADA), "service-desk", ids)
+        told = await my_data._told(pair.consumer, id_tokens.token(ADA), "service-desk", ids)
         assert secret not in told and {each.case for each in told.values()} >= {"night 0"}
 
     run(tmp_path, scene, settings=EVERY_SECOND)
@@ -229,16 +229,16 @@ def test_a_register_that_does_not_answer_refuses_or_has_left_is_named(
         assert network is not None
 
         async def missing() -> str:
-            [office] = (await look(pair, signing.token(ADA))).offices
+            [office] = (await look(pair, id_tokens.token(ADA))).offices
             assert office.department == "registry" and office.index is None
             assert office.missing is not None and office.missing.remedy
             return office.missing.code
 
         with monkeypatch.context() as broken:
-            broken.setattr(people, "ASK_S", 0.5)
+            broken.setattr(my_data, "ASK_S", 0.5)
             broken.setitem(network._handlers, "exchange", _silent)  # type: ignore[index]
             assert await missing() == "provider-unavailable"
-        access = portals.newest_access(pair.consumer.node, "service-desk", "registry")
+        access = portal_grants.newest_access(pair.consumer.node, "service-desk", "registry")
         assert access is not None
         revoked = GrantDecision(access.grant_id, "no time for people")
         await _put(pair.provider, "grant.revoke", revoked, None)
@@ -258,9 +258,9 @@ def test_an_answer_that_is_too_long_is_refused_before_it_is_read(
         await opened(pair)
         await use(pair, ADA, case="A-17")
         await published(pair)
-        monkeypatch.setattr(people, "ANSWER_BYTES_MAX", 1_000)
+        monkeypatch.setattr(my_data, "ANSWER_BYTES_MAX", 1_000)
         monkeypatch.setattr(Received, "answer", None)
-        [office] = (await look(pair, signing.token(ADA))).offices
+        [office] = (await look(pair, id_tokens.token(ADA))).offices
         assert office.missing is not None and office.missing.code == "malformed-answer"
         assert "at most 1000 allowed" in office.missing.detail
 
@@ -284,7 +284,7 @@ def test_a_register_that_leaves_out_a_grant_is_named_and_no_list_of_it_is_shown(
             return msgspec.structs.replace(shown, uses=(kept,))
 
         monkeypatch.setattr(showing, "shown", lying)
-        found = await look(pair, signing.token(ADA))
+        found = await look(pair, id_tokens.token(ADA))
         [office] = found.offices
         assert office.missing is not None and office.missing.code == "malformed-answer"
         assert found.uses == []
@@ -301,13 +301,13 @@ def test_a_register_that_shows_an_old_list_or_nonsense_is_named(
         await published(pair)
         showing = pair.provider.provider.showing
         old = showing.shown((ADA,), asyncio.get_running_loop())
-        monkeypatch.setattr(people, "LATE_MS", 0)
+        monkeypatch.setattr(my_data, "LATE_MS", 0)
         await use(pair, ADA, case="hushed up")
         while (await published(pair)).index.until_ms <= old.until_ms + 1_000:
             pass
 
         async def missing() -> MissingView | None:
-            [office] = (await look(pair, signing.token(ADA))).offices
+            [office] = (await look(pair, id_tokens.token(ADA))).offices
             return office.missing
 
         assert await missing() is None
@@ -333,14 +333,14 @@ def test_a_register_that_shows_an_old_list_or_nonsense_is_named(
 def test_a_register_that_hides_uses_by_publishing_nothing_is_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(people, "LATE_MS", 0)
+    monkeypatch.setattr(my_data, "LATE_MS", 0)
 
     async def scene(pair: Pair) -> None:
         async def three_seconds_later() -> OfficeView:
             since_ms = pair.consumer.node.ledger_clock.now_ms()
             while pair.consumer.indexing.settled_ms() < since_ms + 3_000:
                 await use(pair, CLEO, case="")
-            [office] = (await look(pair, signing.token(ADA))).offices
+            [office] = (await look(pair, id_tokens.token(ADA))).offices
             assert office.missing is not None and office.missing.code == "index-late"
             return office
 
@@ -348,7 +348,7 @@ def test_a_register_that_hides_uses_by_publishing_nothing_is_named(
         await use(pair, ADA, case="A-17")
         assert (await three_seconds_later()).index is None
         await published(pair)
-        assert (await look(pair, signing.token(ADA))).offices[0].missing is None
+        assert (await look(pair, id_tokens.token(ADA))).offices[0].missing is None
         assert (await three_seconds_later()).index is not None
 
     run(tmp_path, scene, settings=EVERY_SECOND)
@@ -358,16 +358,16 @@ def test_a_register_that_hides_uses_by_publishing_nothing_is_named(
 def test_a_person_with_many_uses_finds_the_earliest_by_a_shorter_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(people, "READ_MAX", 2)
+    monkeypatch.setattr(my_data, "READ_MAX", 2)
 
     async def scene(pair: Pair) -> None:
         await opened(pair)
         for number in range(4):
             await use(pair, ADA, case=str(number))
         await published(pair)
-        newest = await look(pair, signing.token(ADA))
+        newest = await look(pair, id_tokens.token(ADA))
         assert newest.more and [each.case for each in newest.uses] == ["3", "2"]
-        earlier = await look(pair, signing.token(ADA), until_ms=newest.uses[-1].time_ms)
+        earlier = await look(pair, id_tokens.token(ADA), until_ms=newest.uses[-1].time_ms)
         assert not earlier.more and [each.case for each in earlier.uses] == ["1", "0"]
 
     run(tmp_path, scene, settings=EVERY_SECOND)
@@ -381,12 +381,12 @@ async def _silent(*_: object) -> Any:
 def test_a_person_who_asks_a_hundred_times_waits_and_others_do_not(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         await opened(pair)
-        for _ in range(signing_in.LOOKS_MAX):
-            await look(pair, signing.token(ADA))
+        for _ in range(id_token.LOOKS_MAX):
+            await look(pair, id_tokens.token(ADA))
         with pytest.raises(Problem, match="may look again in 60 min") as problem:
-            await look(pair, signing.token(ADA, represents={"number": CLEO, "until": 2**33}))
+            await look(pair, id_tokens.token(ADA, represents={"number": CLEO, "until": 2**33}))
         assert problem.value.retry_after_ms is not None
-        assert (await look(pair, signing.token(CLEO))).uses == [], "a guardian uses up her own"
+        assert (await look(pair, id_tokens.token(CLEO))).uses == [], "a guardian uses up her own"
 
     run(tmp_path, scene, settings=EVERY_SECOND)
 
@@ -405,7 +405,7 @@ def test_portals_that_speak_data_tracker_get_the_same_and_no_log_names_anybody(
         async with httpx2.AsyncClient(
             transport=transport, base_url="http://node", headers=headers
         ) as client:
-            signed = {"Concordat-Sign-In": signing.token(ADA)}
+            signed = {"Concordat-Sign-In": id_tokens.token(ADA)}
             asked_for = {"userCode": ADA, "periodStart": "2021-01-31T10:20:30Z", "limit": 5}
             answer = await client.get("/v2/findUsage", params=asked_for, headers=signed)
             assert answer.status_code == 200, answer.text
@@ -423,14 +423,14 @@ def test_portals_that_speak_data_tracker_get_the_same_and_no_log_names_anybody(
             network = pair.provider.node.network
             assert network is not None
             with monkeypatch.context() as broken:
-                broken.setattr(people, "ASK_S", 0.5)
+                broken.setattr(my_data, "ASK_S", 0.5)
                 broken.setitem(network._handlers, "exchange", _silent)  # type: ignore[index]
                 answer = await client.get("/v2/findUsage", params=asked_for, headers=signed)
             assert answer.json() == {"totalUsages": 0, "usages": [], "missing": ["registry"]}
             period = (await client.get("/v2/usagePeriod")).json()
             assert period["periodStart"] < usage["logtime"]
             assert (await client.get("/v2/heartbeat")).json()["status"] == "OK"
-            body = {"sign_in": signing.token(ADA)}
+            body = {"sign_in": id_tokens.token(ADA)}
             shown = (await client.post("/v1/people/uses", json=body)).json()
             [receipt] = shown["uses"][-1]["receipts"]
             path = f"/v1/records/{receipt['record_id']}/proof"

@@ -7,23 +7,23 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-import signing
+from support import id_tokens
+from support.console_client import Visiting, visiting
 from test_gateway import Pair, run
 from test_people import opened
-from visiting import Visiting, visiting
 
-from contracts.questions import QuestionAnswer, QuestionAsk, QuestionState, question
-from node.exchange import asking, indexing, portals
-from node.exchange.asking import TOPIC, PersonsQuestion
-from node.exchange.showing import TOLD
-from node.http import people
-from node.http.models import Decision
-from node.http.oversight import answer_question
+from contracts.inquiries import QuestionAnswer, QuestionAsk, QuestionState, question
+from node.admin.dev import _put
+from node.credentials.tokens import Token
 from node.http.problems import Problem
-from node.http.tokens import Token
-from node.http.writing import WriteOptions
-from node.operator.dev import _put
+from node.http.routes import my_data
+from node.http.routes.oversight import answer_question
+from node.http.schemas.sharing import Decision
+from node.http.submit import WriteOptions
 from node.peers.rpc import RpcError
+from node.privacy import inquiries, portal_grants, usage_index
+from node.privacy.access_log import TOLD
+from node.privacy.inquiries import TOPIC, PersonsQuestion
 
 pytestmark = pytest.mark.slow
 
@@ -33,13 +33,13 @@ ADA, BEN = "SYN-0001", "SYN-0002"
 @pytest.fixture(autouse=True)
 def only_when_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each node looks once as it begins. The tests say when it looks again."""
-    monkeypatch.setattr(indexing, "LOOK_S", 3_600.0)
-    monkeypatch.setattr(portals, "LOOK_S", 3_600.0)
+    monkeypatch.setattr(usage_index, "LOOK_S", 3_600.0)
+    monkeypatch.setattr(portal_grants, "LOOK_S", 3_600.0)
 
 
 async def asked_of(pair: Pair, about: PersonsQuestion) -> QuestionState:
     """Let Ada ask the office. Returns the question as the office's ledger has it."""
-    said = await pair.consumer.asking.ask("registry", signing.token(ADA), about)
+    said = await pair.consumer.asking.ask("registry", id_tokens.token(ADA), about)
     assert about.text not in said and ADA not in said
     body = QuestionAsk("registry", TOPIC, None, 0, said)
     question_id = await _put(pair.consumer, "question.ask", body, None)
@@ -87,19 +87,19 @@ def test_only_the_person_who_asked_gets_the_answer(tmp_path: Path) -> None:
         said = await office.answer(known, held, "You had moved.")
         await office.answer(known, held, "None of your business.")
         assert "moved" not in said
-        assert await told(signing.token(ADA)) == [None], "the ledger has no answer yet"
+        assert await told(id_tokens.token(ADA)) == [None], "the ledger has no answer yet"
         await certify(pair, known, said)
-        assert await told(signing.token(ADA)) == ["You had moved."]
-        moved = signing.token(["SYN-0099", ADA])
+        assert await told(id_tokens.token(ADA)) == ["You had moved."]
+        moved = id_tokens.token(["SYN-0099", ADA])
         assert await told(moved) == ["You had moved."], "she has another number now"
-        assert await told(signing.token(BEN)) == []
+        assert await told(id_tokens.token(BEN)) == []
         child = {"number": BEN, "until": 2**33}
-        assert await told(signing.token(ADA, represents=child)) == []
+        assert await told(id_tokens.token(ADA, represents=child)) == []
         parent = {"number": ADA, "until": 2**33}
-        assert await told(signing.token(BEN, represents=parent)) == []
-        assert await told(signing.token(ADA, aud="another portal")) == []
+        assert await told(id_tokens.token(BEN, represents=parent)) == []
+        assert await told(id_tokens.token(ADA, aud="another portal")) == []
         with pytest.raises(RpcError, match="sign-in"):
-            await portal.ask("registry", signing.token(ADA, auth_time=5), asked)
+            await portal.ask("registry", id_tokens.token(ADA, auth_time=5), asked)
 
     run(tmp_path, scene)
 
@@ -107,7 +107,7 @@ def test_only_the_person_who_asked_gets_the_answer(tmp_path: Path) -> None:
 def test_a_person_may_ask_again_once_she_has_answers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(asking, "QUESTIONS_MAX", 2)
+    monkeypatch.setattr(inquiries, "QUESTIONS_MAX", 2)
 
     async def scene(pair: Pair) -> None:
         await opened(pair)
@@ -125,7 +125,7 @@ def test_a_person_may_ask_again_once_she_has_answers(
         assert held is not None
         await certify(pair, first, await office.answer(first, held, "You had moved."))
         await ask(3)
-        shown = await portal.answers("registry", signing.token(ADA))
+        shown = await portal.answers("registry", id_tokens.token(ADA))
         assert [each.question.text for each in shown] == ["Question 3", "Question 2"]
 
     run(tmp_path, scene)
@@ -150,7 +150,7 @@ def test_the_answer_on_the_ledger_is_the_one_that_the_person_keeps(tmp_path: Pat
                 assert "You moved to Caf\xe9 Street." in page
             assert "Your answer was not sent." in page
             assert "None of your business.</textarea>" in page
-        answers = await pair.consumer.asking.answers("registry", signing.token(ADA))
+        answers = await pair.consumer.asking.answers("registry", id_tokens.token(ADA))
         assert [each.answer for each in answers] == ["You moved to Caf\xe9 Street."]
 
     run(tmp_path, scene)
@@ -166,7 +166,7 @@ def test_an_answer_that_is_sent_twice_is_signed_once(tmp_path: Path) -> None:
             for page in await asyncio.gather(*twice):
                 assert page.status_code == 200
                 assert "You had moved." in page.text and "was not sent" not in page.text
-        answers = await pair.consumer.asking.answers("registry", signing.token(ADA))
+        answers = await pair.consumer.asking.answers("registry", id_tokens.token(ADA))
         assert [each.answer for each in answers] == ["You had moved."]
 
     run(tmp_path, scene)
@@ -191,7 +191,7 @@ def test_a_node_without_the_answer_says_that_another_one_has_it(tmp_path: Path) 
     async def scene(pair: Pair) -> None:
         await opened(pair)
         known = await asked_of(pair, plain(pair))
-        await certify(pair, known, asking.ANSWERED.format("07" * 32))
+        await certify(pair, known, inquiries.ANSWERED.format("07" * 32))
         async with steward(pair, known) as send:
             page = await send()
         assert page.status_code == 200
@@ -210,15 +210,16 @@ def test_an_office_that_answers_drop_by_drop_keeps_no_list_from_a_person(
                 yield b"."
 
         await opened(pair)
-        monkeypatch.setattr(asking, "ASK_S", 0.2)
+        monkeypatch.setattr(inquiries, "ASK_S", 0.2)
         network = pair.provider.node.network
         assert network is not None
-        for method in (asking.ANSWERS, TOLD):
+        for method in (inquiries.ANSWERS, TOLD):
             monkeypatch.setitem(network._handlers, method, drip)  # type: ignore[index]
         async with asyncio.timeout(30):
-            assert await pair.consumer.asking.answers("registry", signing.token(ADA)) == []
+            assert await pair.consumer.asking.answers("registry", id_tokens.token(ADA)) == []
             assert (
-                await people._told(pair.consumer, signing.token(ADA), "registry", [bytes(32)]) == {}
+                await my_data._told(pair.consumer, id_tokens.token(ADA), "registry", [bytes(32)])
+                == {}
             )
 
     run(tmp_path, scene)

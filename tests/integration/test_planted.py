@@ -10,15 +10,15 @@ import sqlite3
 from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
-import node_loop
 import pytest
 from demo.cluster import free_ports
-from planted import betrayed, written
+from support import event_loop
+from support.canaries import betrayed, written
 
 from contracts.grants import grant
+from node.admin.dev import _found, _sample
 from node.config import load_config
 from node.exchange.consumer import Wanted
-from node.operator.dev import _found, _sample
 from node.server.wiring import running
 
 pytestmark = pytest.mark.slow
@@ -71,7 +71,7 @@ def test_no_planted_string_and_no_digest_of_one_is_on_a_nodes_disk(tmp_path: Pat
             "INSERT INTO residents VALUES (?, ?, '1987-06-05', 1)",
             [(f"PLANT-{number:05}", f"Planted Person {number:05}") for number in range(PEOPLE)],
         )
-    node_loop.run(play())
+    event_loop.run(play())
     assert len(PLANTED) == 200
     searched = 0
     for name in names:

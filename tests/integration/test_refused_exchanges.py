@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import node_loop
 import pytest
 from demo.cluster import free_ports
+from support import event_loop
 
-from contracts.catalog import DatasetOffer, DatasetWithdraw, dataset
+from contracts.catalogue import DatasetOffer, DatasetWithdraw, dataset
 from contracts.exchanges import Denial, Receipt, parse_item
 from contracts.grants import (
     GrantAccept,
@@ -35,17 +35,17 @@ from ledger.blocks import parse_any_leaf
 from ledger.codec import Format, encode
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
+from node.admin.dev import YEAR_MS, _found, _put, _sample
 from node.config import load_config
+from node.credentials.tokens import Token
 from node.exchange.batcher import CertifiedItem, ReceiptTerms
 from node.exchange.consumer import Wanted
 from node.exchange.errors import ExchangeRefused
-from node.exchange.preparing import NO_SUBJECTS
-from node.http.exchanges import exchange, requested
-from node.http.models import ExchangeWanted, Verdict
-from node.http.service import Service
-from node.http.tokens import Token
-from node.operator.dev import YEAR_MS, _found, _put, _sample
+from node.exchange.response_builder import NO_SUBJECTS
+from node.http.routes.exchanges import exchange, requested
+from node.http.schemas.sharing import ExchangeWanted, Verdict
 from node.server.wiring import running
+from node.tasks.department import Service
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ONE = {"id_number": "SYN-0001"}
@@ -242,7 +242,7 @@ def run(folder: Path, scene: Callable[[Bench], Awaitable[None]]) -> None:
             await services[0].provider.stop()  # while both can still certify its denials
 
     _found(folder, names, f"127.0.0.1:{port}")
-    node_loop.run(play())
+    event_loop.run(play())
 
 
 def test_every_refusal_of_the_table_has_its_code_and_is_recorded(tmp_path: Path) -> None:

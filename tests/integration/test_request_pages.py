@@ -4,17 +4,17 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from support.console_client import visiting
 from test_refused_exchanges import Bench, run
-from visiting import visiting
 
 from contracts.calendars import DAY_MS
-from contracts.catalog import DatasetOffer, DatasetWithdraw
+from contracts.catalogue import DatasetOffer, DatasetWithdraw
 from contracts.emergencies import EmergencyStart
+from contracts.inquiries import QuestionAsk
 from contracts.limits import Limits
-from contracts.questions import QuestionAsk
-from node.console import open_grants
-from node.console.open_grants import OpenGrants
-from node.http.reading import snapshot_of
+from node.console import grant_cache
+from node.console.grant_cache import OpenGrants
+from node.http.pagination import snapshot_of
 
 
 def emergency(bench: Bench) -> EmergencyStart:
@@ -66,7 +66,7 @@ def test_a_request_names_the_departments_that_have_to_approve(tmp_path: Path) ->
 def test_grants_that_are_over_hide_no_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(open_grants, "READ_MAX", 1)
+    monkeypatch.setattr(grant_cache, "READ_MAX", 1)
 
     async def scene(bench: Bench) -> None:
         await bench.write(bench.consumer, "emergency.start", emergency(bench))

@@ -6,25 +6,25 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 from pathlib import Path
 
-import node_loop
 import pytest
 from demo.cluster import free_ports
+from support import event_loop
 
-from contracts.catalog import DatasetOffer, Description, Field
+from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
 from ledger.genesis import FounderSignature, Genesis, GenesisFile
 from ledger.statements import genesis_statement
+from node.admin.init import init_node
 from node.config import load_config
+from node.credentials.identity import load_identity
 from node.credentials.record_signer import Author, Draft
-from node.http.models import Written
-from node.http.service import Service
-from node.http.tokens import Token
-from node.http.writing import WriteOptions, write
-from node.operator.setup import init_node
+from node.credentials.tokens import Token
+from node.http.schemas.sharing import Written
+from node.http.submit import WriteOptions, write
 from node.replica import ports
 from node.runtime.node import Unknown
 from node.server.wiring import running
-from node.shell.identity import load_identity
+from node.tasks.department import Service
 
 pytestmark = pytest.mark.slow
 
@@ -105,7 +105,7 @@ async def _retry_while_the_first_try_is_on_its_way(folder: Path) -> None:
 
 
 def test_a_retry_meets_a_first_try_of_before_a_restart_that_is_on_its_way(tmp_path: Path) -> None:
-    node_loop.run(_retry_while_the_first_try_is_on_its_way(tmp_path))
+    event_loop.run(_retry_while_the_first_try_is_on_its_way(tmp_path))
 
 
 async def _stop_without_a_majority(folder: Path) -> None:
@@ -125,4 +125,4 @@ async def _stop_without_a_majority(folder: Path) -> None:
 
 
 def test_who_waits_at_a_node_that_stops_hears_that_the_outcome_is_unknown(tmp_path: Path) -> None:
-    node_loop.run(_stop_without_a_majority(tmp_path))
+    event_loop.run(_stop_without_a_majority(tmp_path))

@@ -13,8 +13,8 @@ import httpx2
 import pytest
 from demo.cluster import Cluster, Department, free_ports
 from faults.load import offer, wait_for
-from founding import found_here
-from machine import needs_address, needs_tool
+from support.in_process_cluster import found_here
+from support.requirements import needs_address, needs_tool
 
 from node.peers.tls import own_certificate
 

@@ -11,7 +11,7 @@ import httpx2
 import pytest
 from demo.cluster import Cluster, Department, program
 from faults.load import offer, wait_for
-from founding import found_here
+from support.in_process_cluster import found_here
 
 from ledger.genesis import Setting
 

@@ -6,27 +6,27 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
 
-import node_loop
 import pytest
 from demo.cluster import Cluster
-from founding import found_here
+from support import event_loop
+from support.in_process_cluster import found_here
 from test_gateway import Pair, run
 from test_refused_exchanges import Bench, Row
 from test_refused_exchanges import run as asked_of
 
-from contracts.catalog import DatasetOffer, Description, Field
+from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import subjects_root
 from contracts.grants import Grant, GrantRequest, grant, tags_key
 from contracts.limits import Limits
 from contracts.subjects import proved_tag, subject_tag
 from ledger.codec import encode
+from node.admin.dev import _put
 from node.config import load_config
-from node.exchange import tagging
+from node.exchange import subject_tags
 from node.exchange.vault import Provided, Requested, Tagged, TagKey
-from node.http.service import Service
-from node.operator.dev import _put
 from node.peers.rpc import RpcError
 from node.server.wiring import running
+from node.tasks.department import Service
 
 pytestmark = pytest.mark.slow
 
@@ -185,7 +185,7 @@ def test_all_nodes_of_a_department_have_the_same_key(
             one.vault._store.write({}, [name])
             keys[0]._held[grant_id] = TagKey(grant_id, 0, both[0].prover)
             with monkeypatch.context() as hosted:  # by a node that does not serve this guest
-                hosted.setattr(tagging, "method_at", lambda *_: "tag-key/registry")
+                hosted.setattr(subject_tags, "method_at", lambda *_: "tag-key/registry")
                 second = await keys[0].of(known)
             assert second.epoch == 2
             one.vault._store.write({}, [b"k" + second.prover.public_key])
@@ -198,7 +198,7 @@ def test_all_nodes_of_a_department_have_the_same_key(
         async with asyncio.timeout(100), AsyncExitStack() as stack:
             await scene(stack)
 
-    node_loop.run(play())
+    event_loop.run(play())
 
 
 def test_a_department_shares_its_keys_with_nobody_else(tmp_path: Path) -> None:

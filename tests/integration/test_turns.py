@@ -5,16 +5,16 @@ import dataclasses
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
-import node_loop
 import pytest
 from structlog.testing import capture_logs
+from support import event_loop
 from test_retries import DRAFT, a_node
 
-from contracts.catalog import DatasetOffer
+from contracts.catalogue import DatasetOffer
 from node.credentials.record_signer import Draft
 from node.errors import InternalFault
-from node.http.service import Service
-from node.shell.logs import LINES_A_MINUTE
+from node.system.logs import LINES_A_MINUTE
+from node.tasks.department import Service
 
 
 def offer(name: str) -> Draft:
@@ -45,8 +45,8 @@ def test_a_fault_that_nobody_foresaw_ends_the_node(
             record = service.author.build(offer("homes"))
             await service.node.submit(record.to_bytes(), wait="certified", timeout_s=20)
 
-    node_loop.run(_fault(tmp_path / "tick", tick))
-    node_loop.run(_fault(tmp_path / "submit", submit))
+    event_loop.run(_fault(tmp_path / "tick", tick))
+    event_loop.run(_fault(tmp_path / "submit", submit))
 
 
 def test_a_member_cannot_fill_the_log(tmp_path: Path) -> None:
@@ -58,6 +58,6 @@ def test_a_member_cannot_fill_the_log(tmp_path: Path) -> None:
             service.node._transport.on_message(b"b" * 32, b"no message")
 
     with capture_logs() as lines:
-        node_loop.run(flood())
+        event_loop.run(flood())
     peers = [line["peer"] for line in lines if "peer" in line]
     assert peers == ["61" * 8] * LINES_A_MINUTE + ["62" * 8]

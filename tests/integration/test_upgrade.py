@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 from demo.cluster import Cluster, Department
 from faults.load import Load, check_all, verify, wait_for
-from governing import decided
 from integration.test_governing import with_delegate
-from released import VERSIONS, install
-from versions import changed_version
+from support.patched_versions import changed_version
+from support.proposals import decided
+from support.releases import VERSIONS, install
 
 from audit.sources import leveldb
-from cli.show import Failure
+from cli.output import Failure
 from ledger import store_keys
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
@@ -33,7 +33,7 @@ TITLES = {
 @pytest.fixture(scope="module")
 def next_version(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """Returns the beginning of a command that runs the next version."""
-    consortium, catalog = "contracts/consortium.py", "contracts/catalog.py"
+    consortium, catalog = "contracts/consortium.py", "contracts/catalogue.py"
     first, last = "\nSETTINGS: dict[str, SettingRule] = {\n", '    carried: Carried = "nodes"\n'
     return changed_version(
         tmp_path_factory.mktemp("next-version"),

@@ -3,9 +3,9 @@
 import asyncio
 from pathlib import Path
 
-import node_loop
 import pytest
 from click.testing import CliRunner
+from support import event_loop
 from support.witness import FakeWitness
 from test_retries import DOCUMENT, DRAFT, STEWARD, found
 
@@ -15,12 +15,12 @@ from ledger.notes import COSIGNATURE_TYPE, ED25519_TYPE, verifier_key
 from ledger.witnesses import parse_verifier_key
 from node.admin.commands import main as tool
 from node.config import load_config
+from node.credentials.identity import load_identity
 from node.errors import ConfigInvalid
-from node.http.service import Service
-from node.http.transparency import log_checkpoint
-from node.http.writing import WriteOptions, write
+from node.http.routes.tlog import log_checkpoint
+from node.http.submit import WriteOptions, write
 from node.server.wiring import running
-from node.shell.identity import load_identity
+from node.tasks.department import Service
 
 pytestmark = pytest.mark.slow
 
@@ -70,7 +70,7 @@ def test_a_witness_cosigns_the_growing_ledger_across_a_restart(tmp_path: Path) -
         with configuration.open("a", encoding="utf-8") as file:
             file.write("\n[witness]\ninterval_ms = 1_000\n")
             file.write(f'\n[witnesses]\n"{witness.url}" = "{witness.verifier_key}"\n')
-        node_loop.run(scenario(witness))
+        event_loop.run(scenario(witness))
 
 
 def test_invalid_witness_settings_are_rejected(tmp_path: Path) -> None:

@@ -5,7 +5,7 @@ is in test_raft_thesis.py.
 """
 
 import pytest
-from raft_cluster import (
+from support.raft_cluster import (
     FIVE,
     ONE,
     THREE,

@@ -1,6 +1,6 @@
 """One test for each rule of Ongaro's thesis (2014) that goes beyond the paper."""
 
-from raft_cluster import FIVE, A, B, C, Cluster, D, Node, agreed, consents, made, of
+from support.raft_cluster import FIVE, A, B, C, Cluster, D, Node, agreed, consents, made, of
 
 from consensus import Configuration, Flow, ProposalRefused, Role, Settings
 from consensus import messages as m

@@ -34,7 +34,7 @@ import re
 from collections.abc import Iterator
 
 import msgspec
-from raft_cluster import forget_leader, set_election_timeout
+from support.raft_cluster import forget_leader, set_election_timeout
 
 from consensus import (
     Configuration,

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 from consensus import LogEntry, Role
 from consensus import messages as m
-from consensus.leading import PeerProgress
+from consensus.leader import PeerProgress
 from consensus.ready import Equivocation, Evidence, ReplacementRefused
 from scenarios.driver import Driver
 

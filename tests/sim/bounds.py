@@ -26,11 +26,11 @@ with every record from a client. `sim.watch` checks a leader's windows (in fligh
 
 from itertools import islice
 
-from node.replica.catching_up import ANSWERS_PER_TICK_MAX, WAITING_BYTES_MAX
+from node.replica.block_sync import ANSWERS_PER_TICK_MAX, WAITING_BYTES_MAX
 from node.replica.cosigning import CONTRARY_PER_NODE_MAX, RECENT_MAX, SIGNATURES_PER_NODE_MAX
 from node.replica.evidence import EVIDENCE_PER_NODE_MAX
 from node.replica.execution import AHEAD_RECORDS_MAX, SIGN_BACKLOG_MAX
-from node.replica.intake import Intake
+from node.replica.mempool import Intake
 from node.replica.replica import Replica
 from node.replica.settings import IntakeLimits, ReplicaSettings
 

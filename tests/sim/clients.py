@@ -2,9 +2,9 @@
 
 from functools import cache
 
-from builders import START_MS
+from support.factories import START_MS
 
-from contracts.catalog import DatasetOffer, Description, Field
+from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
 from ledger.records import parse_record
 from node.replica import ports

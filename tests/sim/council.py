@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
 
-from builders import START_MS, joining_enrolment
+from support.factories import START_MS, joining_enrolment
 
 from consensus import Role
 from contracts.governance import Ballot, Propose, proposal

@@ -23,7 +23,7 @@ from ledger.errors import Malformed
 from ledger.statements import entry_hash, proposal_statement, term_statement
 from node.replica.messages import PEER_MESSAGE, CertificateNews, CertifiedBlocks, Cosignatures
 from node.replica.replica import Replica
-from node.replica.standing import Standing
+from node.replica.rollback_guard import Standing
 from sim.forging import KINDS, Forger
 from sim.keys import NodeKeys
 from sim.world import World

@@ -11,7 +11,7 @@ A checkpoint key belongs to its node. It is rotated by replacing the node (`sim.
 from collections.abc import Callable
 from functools import cache
 
-from builders import START_MS
+from support.factories import START_MS
 
 from contracts.consortium import SETTINGS, member
 from contracts.governance import Ballot, Propose

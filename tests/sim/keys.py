@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import cache
 from hashlib import sha256
 
-from builders import Consortium, signer
+from support.factories import Consortium, signer
 
 from ledger.signatures import Signer, verify
 

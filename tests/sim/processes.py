@@ -8,8 +8,8 @@ from consensus import Settings
 from consensus.messages import PROTOCOL_VERSION, PROTOCOL_VERSIONS
 from consensus.types import Tick
 from node.replica.replica import Replica, ports
+from node.replica.rollback_guard import Standing
 from node.replica.settings import IntakeLimits, QueueLimits, ReplicaSettings
-from node.replica.standing import Standing
 from sim.disk import Disk
 from sim.keys import NodeKeys
 from sim.options import Options

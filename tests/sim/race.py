@@ -20,9 +20,9 @@ from functools import cache
 from hashlib import sha256
 from typing import Any
 
-from builders import START_MS, Consortium
+from support.factories import START_MS, Consortium
 
-from contracts.catalog import DatasetOffer, Description, Field
+from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import Receipt, ReceiptLine, Receipts
 from contracts.grants import GrantApprove, GrantDecision, GrantRequest
 from contracts.limits import Limits

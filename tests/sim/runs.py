@@ -17,7 +17,7 @@ from consensus import Logged, Role
 from ledger.blocks import parse_entry
 from ledger.codec import encode
 from ledger.store_keys import entry_key
-from node.replica.standing import Standing
+from node.replica.rollback_guard import Standing
 from sim.clients import Clients
 from sim.council import Council
 from sim.faults import Faults

@@ -8,7 +8,7 @@ situation, the run proves nothing.
 
 from collections.abc import Callable, Iterable
 
-from builders import Consortium, joining_enrolment
+from support.factories import Consortium, joining_enrolment
 
 from consensus import Role, Settings
 from consensus.messages import AppendReply
@@ -17,8 +17,8 @@ from contracts.governance import Ballot, Propose
 from contracts.membership import Action, AdmitNode, ChangeVoters, ReplaceNode
 from ledger.blocks import parse_entry
 from node.replica.messages import CertificateNews, CertifiedBlocks, Cosignatures, PeerMessage
+from node.replica.rollback_guard import Standing
 from node.replica.settings import ReplicaSettings
-from node.replica.standing import Standing
 from sim.clients import dataset_record
 from sim.keys import DEPARTMENTS
 from sim.liars import Liars

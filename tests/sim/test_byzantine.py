@@ -1,7 +1,7 @@
 """Clusters with lying nodes: a certified fork always convicts a liar, and never an honest node."""
 
 import pytest
-from builders import START_MS
+from support.factories import START_MS
 
 from contracts.governance import Ballot, Propose
 from contracts.membership import ChangeSetting, ChangeVoters

@@ -7,8 +7,8 @@ from consensus import Role, Settings
 from consensus.types import Tick
 from ledger import store_keys
 from ledger.types import Height
-from node.replica import catching_up, cosigning, ports
-from node.replica.catching_up import ANSWERS_PER_TICK_MAX, BLOCKS_MAX, Contradicted
+from node.replica import block_sync, cosigning, ports
+from node.replica.block_sync import ANSWERS_PER_TICK_MAX, BLOCKS_MAX, Contradicted
 from node.replica.messages import (
     BlocksWanted,
     CertifiedBlocks,
@@ -17,8 +17,8 @@ from node.replica.messages import (
     ServedBlock,
 )
 from node.replica.replica import Replica
+from node.replica.rollback_guard import Standing
 from node.replica.settings import ReplicaSettings
-from node.replica.standing import Standing
 from sim.clients import EXPIRING, dataset_record
 from sim.faults import Faults
 from sim.ledgers import check_acknowledged, check_ledgers
@@ -264,7 +264,7 @@ def test_a_long_ledger_is_served_under_certificates_that_are_found_by_a_short_sc
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(cosigning, "is_same_day", lambda one, other: False)
-    monkeypatch.setattr(catching_up, "CERTIFICATES_READ_MAX", 3)
+    monkeypatch.setattr(block_sync, "CERTIFICATES_READ_MAX", 3)
     world, away = left_behind(1, Options(nodes=3))
     disk = world.disks[leader(world) or b""]
     assert sum(key.startswith(store_keys.CERTIFICATE) for key in disk.values) > 6

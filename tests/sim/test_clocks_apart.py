@@ -8,11 +8,11 @@ from typing import cast
 
 import msgspec
 import pytest
-from builders import Consortium
+from support.factories import Consortium
 
 from consensus import Role
 from consensus.messages import Append
-from contracts.catalog import DatasetOffer, Description, Field
+from contracts.catalogue import DatasetOffer, Description, Field
 from ledger.codec import encode
 from node.replica import raft
 from node.replica.chain import LedgerClock

@@ -23,7 +23,7 @@ BUGS = (
         "a suffix goes without being compared with what replaces it",
         "A1",
         (
-            "consensus.following:_judge",
+            "consensus.follower:_judge",
             "found = _signed_twice(log, logged, previous_hash)",
             "found = None",
         ),
@@ -32,7 +32,7 @@ BUGS = (
         "only the first entry of a suffix is compared",
         "A1",
         (
-            "consensus.following:_judge",
+            "consensus.follower:_judge",
             "found = _signed_twice(log, logged, previous_hash)",
             "found = None if judged.logged else _signed_twice(log, logged, previous_hash)",
         ),
@@ -41,7 +41,7 @@ BUGS = (
         "a leader may take back what it signed in its own term",
         "A1",
         (
-            "consensus.following:_extend",
+            "consensus.follower:_extend",
             "if first <= log.last and log.last_term >= append.term:",
             "if False:",
         ),

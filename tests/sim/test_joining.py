@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 import pytest
-from builders import joining_enrolment
+from support.factories import joining_enrolment
 
 from contracts.membership import AdmitNode
 from ledger import store_keys
@@ -12,7 +12,7 @@ from ledger.blocks import parse_block_header
 from ledger.checkpoints import parse_certificate
 from ledger.errors import LedgerError, Malformed
 from ledger.types import LeafIndex
-from node.replica.joining import Joining, Offer, Row, StateSource, check_offer, clear
+from node.replica.state_sync import Joining, Offer, Row, StateSource, check_offer, clear
 from node.replica.write_buffer import WriteBuffer
 from sim.clients import EXPIRING, dataset_record
 from sim.ledgers import check_acknowledged, check_ledgers
@@ -106,7 +106,7 @@ def rows_of(disk: Disk, kinds: bytes) -> dict[bytes, bytes]:
 
 @pytest.fixture(autouse=True)
 def _small_answers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.replica.joining.ROWS_MAX", 20)
+    monkeypatch.setattr("node.replica.state_sync.ROWS_MAX", 20)
 
 
 def check_whole(world: World, node: bytes) -> None:
@@ -132,7 +132,7 @@ def test_a_node_joins_by_state_and_then_has_every_block_as_the_others_have() -> 
 def test_only_the_leaves_of_the_last_day_come_with_the_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("node.replica.joining.REPLAYED_MS", 500)
+    monkeypatch.setattr("node.replica.state_sync.REPLAYED_MS", 500)
     world = started(2)
     node = admitted(world, records=180)
     Copying(world, node, alive(world)[0]).run()
@@ -294,7 +294,7 @@ def test_a_voter_whose_copy_of_a_state_broke_off_helps_to_elect_a_leader(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It acknowledged entries in the present term, and then emptied its store."""
-    monkeypatch.setattr("node.replica.catching_up.BLOCKS_MAX", 5)
+    monkeypatch.setattr("node.replica.block_sync.BLOCKS_MAX", 5)
     world = started(1)
     boss = leader(world)
     assert boss is not None

@@ -4,7 +4,7 @@ from collections import Counter
 from typing import Any
 
 import pytest
-from builders import Consortium, joining_enrolment
+from support.factories import Consortium, joining_enrolment
 
 from consensus import Role, Settings
 from consensus.types import Tick
@@ -21,7 +21,7 @@ from ledger.checkpoints import (
 )
 from ledger.genesis import Genesis
 from ledger.types import Height
-from node.replica import catching_up, execution, raft
+from node.replica import block_sync, execution, raft
 from node.replica.messages import (
     CertificateNews,
     CertificateWanted,
@@ -31,8 +31,8 @@ from node.replica.messages import (
 )
 from node.replica.ports import Send
 from node.replica.replica import LEARNERS_SIGN_TICKS
+from node.replica.rollback_guard import Standing
 from node.replica.settings import ReplicaSettings
-from node.replica.standing import Standing
 from sim.clients import EXPIRING, dataset_record
 from sim.faults import Faults, hand_over
 from sim.keys import DEPARTMENTS
@@ -471,7 +471,7 @@ def test_a_voter_that_is_far_behind_a_change_of_voters_catches_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The first blocks that it gets come with a certificate that voters signed whom it lacks."""
-    monkeypatch.setattr(catching_up, "BLOCKS_MAX", 5)
+    monkeypatch.setattr(block_sync, "BLOCKS_MAX", 5)
     world = started(8)
     away = next(node for node in world.nodes if node != leader(world))
     world.crash(away)

@@ -1,12 +1,12 @@
 """Rules that come into force under load, while some nodes have software that does not know them."""
 
 import pytest
-from builders import START_MS
+from support.factories import START_MS
 
 from contracts.consortium import NodeSupports, setting
 from contracts.governance import Ballot, Propose
 from contracts.membership import Action, ChangeSetting, RaiseRules
-from node.replica.standing import Standing
+from node.replica.rollback_guard import Standing
 from sim.clients import dataset_record
 from sim.keys import consortium, record_signer
 from sim.ledgers import check_acknowledged, check_agreement

@@ -28,7 +28,7 @@ from ledger.evidence import (
 from ledger.statements import proposal_statement
 from node.replica.messages import CertificateNews, Cosignatures, Remembered
 from node.replica.replica import Replica, ports
-from node.replica.standing import Standing
+from node.replica.rollback_guard import Standing
 from sim.clients import dataset_record
 from sim.keys import proposal_keys
 from sim.ledgers import check_acknowledged, check_agreement

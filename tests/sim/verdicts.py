@@ -6,10 +6,10 @@ other, a liar is accused. An honest node never is.
 
 from collections.abc import Iterator
 
-from builders import node_description
+from support.factories import node_description
 
-from audit.blame import blame
-from audit.signed import CheckpointSignature, Signatory, Statements, signatories_of
+from audit.evidence.equivocation import blame
+from audit.evidence.statements import CheckpointSignature, Signatory, Statements, signatories_of
 from ledger import store_keys
 from ledger.blocks import VoterSets, parse_block_header
 from ledger.checkpoints import (

@@ -42,7 +42,7 @@ from typing import Any
 
 from consensus import Configuration, HardState, Raft, Role, Settings
 from consensus import messages as m
-from consensus.leading import Flow
+from consensus.leader import Flow
 from consensus.types import is_majority
 from ledger import store_keys
 from ledger.blocks import parse_entry

@@ -56,7 +56,7 @@ class Wires:
                 self._world.at(5, self.connect, place, other)
 
     def fetch(self, place: bytes, process: Process) -> None:
-        """Ask any node for certified blocks if no voter answers this one (`node.shell.fetching`).
+        """Ask any node for certified blocks if no voter answers this one (`node.tasks.block_sync`).
 
         Older versions, which lack such blocks, neither ask nor answer.
         """

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from builders import START_MS, Consortium, node_description
+from support.factories import START_MS, Consortium, node_description
 
 from consensus import Role
 from consensus.messages import NewTerm
@@ -28,9 +28,9 @@ from node.errors import StoreBehind
 from node.replica import ports
 from node.replica.errors import NodeError
 from node.replica.messages import CertificateWanted
+from node.replica.rollback_guard import Standing
 from node.replica.settings import ReplicaSettings
-from node.replica.standing import Standing
-from node.shell.checking import check_all
+from node.runtime.signature_pool import check_all
 from node.storage.watermark import check_not_behind
 from sim.bounds import check_bounds, check_intake
 from sim.disk import Disk
@@ -52,7 +52,7 @@ CLOCK_MS = START_MS + 10_000
 """Time of a right clock when a run begins."""
 
 FETCH_TICKS = 16
-"""Ticks after which a node may ask strangers for blocks (`node.shell.fetching.PAUSE_S`)."""
+"""Ticks after which a node may ask strangers for blocks (`node.tasks.block_sync.PAUSE_S`)."""
 
 BOUNDS_TICKS = 4
 """Ticks after which all queues of a node are checked against their limits."""

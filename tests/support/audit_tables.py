@@ -3,8 +3,8 @@
 from contextlib import closing
 from typing import Any
 
-from audit.questions import Database
-from audit.tables import make_tables
+from audit.reports.queries import Database
+from audit.reports.tables import make_tables
 from node.runtime.node import Node
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from machine import needs_tool
+from support.requirements import needs_tool
 
 from node.admin.commands import main
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from hashlib import sha256
 from typing import Any
 
-from builders import joining_enrolment, signer
+from support.factories import joining_enrolment, signer
 from vectors.bodies import contract_vectors
 from vectors.evidence import evidence_vectors
 from vectors.governance import KEY_ADD, NEW_KEY, RECOVERY, SIGNED_MS, governance_vectors

@@ -5,10 +5,9 @@ from typing import Any
 
 from vectors.plain import Vector, packed
 
-from contracts.acts import NodeAct
-from contracts.adoption import DocumentPublish
+from contracts.admin_events import NodeAct
 from contracts.calendars import Calendar, parse_calendar
-from contracts.catalog import DatasetOffer
+from contracts.catalogue import DatasetOffer
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
 from contracts.exchanges import ExchangeRequest, Receipt, ReceiptLine, Receipts
 from contracts.grants import (
@@ -20,11 +19,12 @@ from contracts.grants import (
     GrantRequest,
     Part,
 )
-from contracts.indexes import SubjectsIndex, SubjectsRecount, SubjectUses, use_of
+from contracts.inquiries import QuestionAnswer, QuestionAsk
 from contracts.limits import Hours, Limits, Rate
 from contracts.policies import Citation, GrantForbid, GrantPermit, PolicyPublish
-from contracts.questions import QuestionAnswer, QuestionAsk
+from contracts.shared_documents import DocumentPublish
 from contracts.subjects import SubjectsKey
+from contracts.usage_index import SubjectsIndex, SubjectsRecount, SubjectUses, use_of
 from contracts.vocabularies import Term, Vocabulary, parse_vocabulary
 from ledger.codec import Decoder, encode
 from ledger.tree import EMPTY_LIST

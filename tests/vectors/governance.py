@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from builders import joining_enrolment, sign_in_issuer, signer
+from support.factories import joining_enrolment, sign_in_issuer, signer
 from vectors.plain import Vector, packed
 from vectors.sample import CITY, NEW_VOTERS, OLD_VOTERS
 

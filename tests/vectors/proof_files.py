@@ -9,21 +9,21 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from branches import Branch
-from builders import START_MS, Consortium
-from recorded import RIGHT, TAG_KEY, dataset, grant_request, receipts
+from support.factories import START_MS, Consortium
+from support.forged_ledgers import Branch
+from support.leveldb_ledger import RIGHT, TAG_KEY, dataset, grant_request, receipts
 
-from audit.blame import blame
-from audit.evidence import check_evidence, evidence_file
+from audit.evidence.equivocation import blame
+from audit.evidence.format import check_evidence, evidence_file
+from audit.evidence.statements import signatories_of
 from audit.proofs.build import Prover
 from audit.proofs.check import Proved, check_proof
-from audit.signed import signatories_of
-from audit.uses import OpenedTags, due, extended, left_out, result
+from audit.usage_index import OpenedTags, due, extended, left_out, result
 from contracts.calendars import DAY_MS
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, subjects_root
 from contracts.grants import GrantApprove, GrantDecision
-from contracts.indexes import SubjectsIndex
 from contracts.subjects import SubjectsKey
+from contracts.usage_index import SubjectsIndex
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.genesis import parse_genesis_file

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from builders import signer
+from support.factories import signer
 from vectors.plain import Vector, packed, vector
 from vectors.sample import PAGES, STATE, STATE_ROOT
 

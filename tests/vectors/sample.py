@@ -1,6 +1,6 @@
 """One small ledger for the vectors: three records, three blocks, two certificates, a state."""
 
-from builders import START_MS, Consortium
+from support.factories import START_MS, Consortium
 
 from ledger import statements
 from ledger.blocks import BlockHeader, Entry, Step, VoterSets, block_hash

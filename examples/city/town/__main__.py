@@ -15,7 +15,7 @@ from city.town.day import Day
 from city.town.members import FEWEST, NODES
 from city.town.registers import people
 from city.town.starting import DESK, VISITOR, Town
-from cli.show import Failure
+from cli.output import Failure
 
 
 @click.command()

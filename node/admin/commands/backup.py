@@ -13,10 +13,10 @@ from node.admin.commands.prompts import (
     read_recovery_key,
 )
 from node.config import Config, load_config
-from node.shell.identity import enrolment_path
+from node.credentials.identity import enrolment_path
 
 if TYPE_CHECKING:
-    from node.operator.backup import Backup
+    from node.admin.backup import Backup
 
 
 @click.command()
@@ -35,7 +35,7 @@ def backup(config_path: Path, file: Path, verify: bool) -> None:
     concordat-node backup /mnt/backups/housing.backup
     concordat-node backup --verify /mnt/backups/housing.backup
     """
-    from node.operator.backup import make_backup, read_backup
+    from node.admin.backup import make_backup, read_backup
 
     if verify:
         key = read_recovery_key()
@@ -61,7 +61,7 @@ def restore(file: Path, folder: Path, rpc_address: str | None, outside: bool) ->
     admit it: the command prints what another member has to propose. If FILE is of a department that
     this one hosts, it prints how the host signs for it again.
     """
-    from node.operator.backup import restore as restore_node
+    from node.admin.backup import restore as restore_node
 
     key = read_recovery_key()
     with file.open("rb") as opened:
@@ -99,7 +99,7 @@ def restore_vault(config_path: Path, file: Path) -> None:
     It asks for the recovery key. Stop the node first. If its keys are lost, run `concordat-node
     replace-identity --force` after this, which keeps the secret.
     """
-    from node.operator.backup import restore_vault as restore_only_vault
+    from node.admin.backup import restore_vault as restore_only_vault
 
     key = read_recovery_key()
     with file.open("rb") as opened:

@@ -12,7 +12,7 @@ import click
 from contracts.refusals import visible
 from ledger.errors import LedgerError
 from node.replica.errors import NodeError
-from node.shell.files import unavailable
+from node.system.files import unavailable
 
 INSTALLED = Path("/var/lib/concordat/node.toml")
 """The configuration of the node that this machine runs as a service."""

@@ -42,8 +42,8 @@ def check(config_path: Path, as_json: bool) -> None:
 
 def _examined(config_path: Path, *, as_json: bool, live: bool) -> None:
     """Print the checks, and end the command with the verdict."""
-    from node.operator.checks import is_healthy
-    from node.operator.doctor import examine, report
+    from node.admin.doctor import examine, report
+    from node.tasks.health_checks import is_healthy
 
     checks = examine(config_path, live=live)
     healthy = is_healthy(checks)

@@ -13,10 +13,10 @@ from ledger.signatures import Signer
 from node.admin.commands.common import ConfigOption, explained
 from node.admin.commands.keys import write_record_key
 from node.admin.commands.prompts import print_admission_steps, print_recovery_key, read_recovery_key
+from node.admin.init import enrol_without_node, init_node, make_guest
+from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
-from node.operator.recovery import RecoveryKey
-from node.operator.setup import enrol_without_node, init_node, make_guest
-from node.shell.identity import enrolment_path, load_genesis, read_secret, signed_record_key
+from node.credentials.identity import enrolment_path, load_genesis, read_secret, signed_record_key
 
 
 @click.command()
@@ -77,7 +77,7 @@ def init(
     if genesis is None:
         click.echo(f"next:        send {path.name} to the person who assembles the genesis")
     elif any(entry.department == department for entry in genesis.genesis.departments):
-        from node.operator.renewal import proposal_for
+        from node.admin.replace_identity import proposal_for
 
         config, view = load_config(folder / "node.toml"), genesis_state(genesis.genesis)
         proposal = proposal_for(config, view, None)

@@ -10,17 +10,17 @@ from ledger.checkpoints import origin
 from ledger.notes import ED25519_TYPE, verifier_key
 from node.admin.commands.common import ConfigOption, explained
 from node.admin.commands.prompts import read_recovery_key
+from node.admin.init import key_fingerprints
 from node.config import Config, load_config, load_guest
-from node.errors import ConfigInvalid, StoreInUse
-from node.operator.setup import key_fingerprints
-from node.shell.files import write_whole
-from node.shell.identity import (
+from node.credentials.identity import (
     draw_record_key,
     is_hosted,
     load_genesis,
     load_identity,
     use_record_key,
 )
+from node.errors import ConfigInvalid, StoreInUse
+from node.system.files import write_whole
 
 
 @click.command()
@@ -119,7 +119,7 @@ def record_key_use(config_path: Path, guest: str | None) -> None:
 def _counts(config: Config, department: str, key: bytes) -> bool:
     """Return True if the ledger in this node's store accepts a department's records by this key."""
     from contracts.consortium import department_of_key
-    from node.shell.store.leveldb import LevelStore, StateView
+    from node.storage.leveldb import LevelStore, StateView
 
     data = config.path(config.node.data)
     if not (data / "CURRENT").exists():

@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from ledger.genesis import EnrolmentFile
-from node.operator.recovery import RecoveryKey
+from node.admin.recovery_key import RecoveryKey
 
 
 def read_recovery_key() -> RecoveryKey:

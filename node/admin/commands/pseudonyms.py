@@ -7,7 +7,7 @@ import click
 
 from node.admin.commands.common import ConfigOption, explained
 from node.config import load_config
-from node.shell.identity import load_identity
+from node.credentials.identity import load_identity
 
 
 @click.command()
@@ -20,7 +20,7 @@ def person(pseudonym: str, config_path: Path) -> None:
     `concordat grant history` shows the pseudonyms of people who signed in to the pages in the
     browser. Only the department can say who they are.
     """
-    from node.console.people import People
+    from node.console.pseudonyms import People
 
     config = load_config(config_path)
     people = People(config.path(config.node.spool), load_identity(config.path(config.node.keys)))

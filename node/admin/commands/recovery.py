@@ -13,10 +13,10 @@ from node.admin.commands.prompts import (
     print_revocation_steps,
     read_recovery_key,
 )
+from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
+from node.credentials.identity import enrolment_path, is_hosted
 from node.errors import ConfigInvalid
-from node.operator.recovery import RecoveryKey
-from node.shell.identity import enrolment_path, is_hosted
 
 
 @click.command("replace-identity")
@@ -38,12 +38,14 @@ def replace_identity(
     and an enrolment, and prints what another member has to propose. The secret that opens the vault
     stays. docs/guides/governance.md has every step.
     """
-    from node.operator import renewal
+    from node.admin import replace_identity
 
     config = load_config(config_path)
     recovery = RecoveryKey.draw() if new_recovery_key else None
     was_hosted = is_hosted(config)
-    done = renewal.replace_identity(config, rpc_address=rpc_address, force=force, recovery=recovery)
+    done = replace_identity.replace_identity(
+        config, rpc_address=rpc_address, force=force, recovery=recovery
+    )
     for path in done.set_aside:
         click.echo(f"set aside:   {path}  (keep it: it may be evidence)")
     click.echo(f"enrolment:   {done.enrolment_path}")
@@ -97,12 +99,12 @@ def continue_(
     concordat-node continue health.continuation.json
     concordat-node continue *.continuation.json
     """
-    from node.operator import continuing
+    from node.admin import disaster_recovery
 
     if files:
-        file = continuing.read_files(files)
+        file = disaster_recovery.read_files(files)
     else:
-        file = continuing.draft(load_config(config_path), suspended=suspended)
+        file = disaster_recovery.draft(load_config(config_path), suspended=suspended)
         fingerprint = file.fingerprint
     continued = file.genesis.continues
     assert continued is not None, "both ways lead to one"
@@ -112,13 +114,13 @@ def continue_(
     if file.signatures_missing:
         _check_heard(file, fingerprint)
         if recover:
-            name, file = continuing.sign_with_recovery_key(file, read_recovery_key())
+            name, file = disaster_recovery.sign_with_recovery_key(file, read_recovery_key())
             path = Path(f"{name}.continuation.json")
         else:
             config = load_config(config_path)
-            name, file = config.node.department, continuing.sign(config, file)
+            name, file = config.node.department, disaster_recovery.sign(config, file)
             path = config.path(f"{name}.continuation.json")
-        file = continuing.keep(path, file)
+        file = disaster_recovery.keep(path, file)
         click.echo(f"signed:      {path}  by {', '.join(s.department for s in file.signatures)}")
         click.echo(f"fingerprint: {file.fingerprint}")
     if file.signatures_missing:
@@ -128,11 +130,11 @@ def continue_(
         return
     if not recover:
         config = load_config(config_path)
-        set_aside = continuing.move(config, file, source=source, token=token)
+        set_aside = disaster_recovery.move(config, file, source=source, token=token)
         click.echo(f"moved:       this node goes on from height {file.genesis.height}: start it")
         for old in set_aside:
             click.echo(f"set aside:   {old}  (keep it: it is of the old ledger)")
-        enrolled = continuing.enrol_again(config, file)
+        enrolled = disaster_recovery.enrol_again(config, file)
         if enrolled is not None:
             proposal, enrolment = enrolled
             path = enrolment_path(config.base, config.node.department)

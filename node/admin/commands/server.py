@@ -13,7 +13,7 @@ import click
 
 from node.admin.commands.common import ConfigOption, explained
 from node.config import Config, load_config
-from node.shell import logs
+from node.system import logs
 
 
 @click.command()
@@ -73,7 +73,7 @@ def maintenance(state: str, config_path: Path, timeout: int) -> None:
     \b
     concordat-node maintenance on
     """
-    from node.operator.maintenance import WorkLeft, begin, end
+    from node.server.drain import WorkLeft, begin, end
 
     config = load_config(config_path)
     if state == "off":
@@ -110,7 +110,7 @@ def dev(folder: Path | None, http_listen: str) -> None:
     """
     import uvloop  # asyncio's loop leaves Nagle's algorithm on: an exchange would wait 40 ms
 
-    from node.operator.dev import run_dev
+    from node.admin.dev import run_dev
 
     logs.configure(level="warning")
     with contextlib.suppress(asyncio.CancelledError):  # SIGTERM, SIGINT

@@ -10,8 +10,8 @@ import click
 from node.admin.commands.common import ConfigOption, explained
 from node.config import load_config
 from node.credentials.roles import ROLES
+from node.credentials.tokens import Tokens
 from node.errors import ConfigInvalid
-from node.http.tokens import Tokens
 
 DAY_MS = 86_400_000
 

@@ -1,4 +1,4 @@
-// Draws the seal as `node/console/drawing.py` does, for proofs that the browser has checked itself.
+// Draws the seal as `node/console/quorum_svg.py` does, for proofs that the browser has checked itself.
 
 const NAMESPACE = "http://www.w3.org/2000/svg";
 

@@ -26,7 +26,7 @@ ACCOUNTABILITY = (
         "A7",
         ("sim.world:World.key_spent", "self.spent[place] = Standing.BEHIND", "return None"),
         (
-            "node.replica.standing:at_start",
+            "node.replica.rollback_guard:at_start",
             "return Standing.ASKING",
             "return Standing.GOOD",
         ),
@@ -36,7 +36,7 @@ ACCOUNTABILITY = (
         "a leader's second entry for one place is taken",
         "A1",
         (
-            "consensus.following:_extend",
+            "consensus.follower:_extend",
             "if first <= log.last and log.last_term >= append.term:",
             "if False:",
         ),
@@ -47,21 +47,25 @@ ACCOUNTABILITY = (
         "signatures on trees of different sizes are not compared",
         "A2",
         (
-            "audit.blame:_search",
+            "audit.evidence.equivocation:_search",
             "for number, known in enumerate(roots):",
             "for number, known in ():",
         ),
-        ("audit.blame:_search", "    for path in paths:", "    for path in ():"),
+        ("audit.evidence.equivocation:_search", "    for path in paths:", "    for path in ():"),
         situation="uneven fork",
     ),
     bug(
         "a ledger that ends earlier counts as another branch",
         "A3",
-        ("audit.blame:_search", "largest = held[-1]", "largest = ordered[-1]"),
-        ("audit.blame:_search", "known[size] != _root(each)", "known.get(size) != _root(each)"),
-        ("audit.blame:blame", "assert all(", "assert True or all("),
+        ("audit.evidence.equivocation:_search", "largest = held[-1]", "largest = ordered[-1]"),
         (
-            "audit.blame:_two_checkpoints",
+            "audit.evidence.equivocation:_search",
+            "known[size] != _root(each)",
+            "known.get(size) != _root(each)",
+        ),
+        ("audit.evidence.equivocation:blame", "assert all(", "assert True or all("),
+        (
+            "audit.evidence.equivocation:_two_checkpoints",
             "path = full_path(",
             "return TwoCheckpoints(one, other, ())\n    path = full_path(",
         ),
@@ -69,7 +73,11 @@ ACCOUNTABILITY = (
     bug(
         "an auditor looks at proposals alone",
         "A4",
-        ("audit.blame:blame", "accused += [two] if two is not None else []", "two = None"),
+        (
+            "audit.evidence.equivocation:blame",
+            "accused += [two] if two is not None else []",
+            "two = None",
+        ),
         mode="byzantine",
     ),
     bug(
@@ -101,7 +109,7 @@ ACCOUNTABILITY = (
         "a key counts by the time at which its record says that it was made",
         "A8",
         (
-            "contracts.machine:BlockExecution._envelope",
+            "contracts.state_machine:BlockExecution._envelope",
             "if department_of_key(self._state, header.key) != header.department:",
             "from contracts.consortium import record_key\n"
             "        known = record_key(self._state, header.key)\n"
@@ -124,17 +132,17 @@ ACCOUNTABILITY = (
         "an auditor believes a signature that it has not checked",
         "A10",
         (
-            "audit.blame:blame",
+            "audit.evidence.equivocation:blame",
             "return statement.holds(signatories[statement.node_id], check)",
             "return True",
         ),
-        ("audit.blame:blame", "assert all(", "assert True or all("),
+        ("audit.evidence.equivocation:blame", "assert all(", "assert True or all("),
     ),
     bug(
         "a node ends that is to replace what is committed",
         "A12",
         (
-            "consensus.following:_extend",
+            "consensus.follower:_extend",
             "    if first <= log.commit:\n",
             "    if first <= log.commit:\n        log.get(log.last + 1)\n",
         ),

@@ -7,7 +7,7 @@ CLIENTS = (
         "a new leader serves reads before it has committed in its term",
         "R48",
         (
-            "consensus.leading:Leading.begin_reads",
+            "consensus.leader:Leading.begin_reads",
             "if self._committed_own and",
             "if",
         ),
@@ -42,17 +42,17 @@ CLIENTS = (
         "a record is accepted each time it comes",
         "R52",
         (
-            "contracts.machine:BlockExecution._envelope",
+            "contracts.state_machine:BlockExecution._envelope",
             "if nonce in self._nonces or self._nonce_used(*nonce):",
             "if False:",
         ),
         (
-            "node.replica.intake:Intake._enqueue",
+            "node.replica.mempool:Intake._enqueue",
             "and self._chain.find(record) is None",
             "",
         ),
         (
-            "contracts.machine:BlockExecution.judge",
+            "contracts.state_machine:BlockExecution.judge",
             "        if refusal is not None:\n            self._state.drop()",
             "        if refusal is not None and refusal.code == 'dataset-exists':\n"
             "            refusal = None\n"
@@ -63,7 +63,7 @@ CLIENTS = (
         "a client hears of success before it is durable",
         "R45",
         (
-            "node.replica.intake:Intake._settle",
+            "node.replica.mempool:Intake._settle",
             "self._out.later(",
             "self._out.now(",
         ),
@@ -71,9 +71,9 @@ CLIENTS = (
     bug(
         "a lost forward is never sent again",
         "R52",
-        ("node.replica.intake:Intake._resend", "if left:", "if False:"),
+        ("node.replica.mempool:Intake._resend", "if left:", "if False:"),
         (
-            "node.replica.intake:Intake.leader_changed",
+            "node.replica.mempool:Intake.leader_changed",
             "if self._raft.leader is not None:",
             "if False:",
         ),
@@ -88,7 +88,7 @@ CLIENTS = (
         "a record whose proposal was lost is called refused",
         "R53",
         (
-            "node.replica.intake:Intake.leader_changed",
+            "node.replica.mempool:Intake.leader_changed",
             "if self._raft.leader is not None:",
             "for lost in list(self._waiting._records):\n"
             "            self._settle_waiting(lost, ports.Rejected('lost', 'the leader fell'))\n"
@@ -99,7 +99,7 @@ CLIENTS = (
         "a node takes what clients bring without limit",
         "limit",
         (
-            "node.replica.intake:Intake.submit",
+            "node.replica.mempool:Intake.submit",
             "if not self._room.take(raw, raw, sender):",
             "if False:",
         ),
@@ -108,7 +108,7 @@ CLIENTS = (
     bug(
         "a leader queues without limit what nodes forward",
         "limit",
-        ("ledger.bounded:Shares.take", "if not self.has_room(owner, size):", "if False:"),
+        ("ledger.quotas:Shares.take", "if not self.has_room(owner, size):", "if False:"),
         temper="long divergence",
     ),
     bug(

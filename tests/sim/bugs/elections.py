@@ -7,7 +7,7 @@ ELECTIONS = (
         "an entry of an earlier term is committed by counting copies",
         "R1",
         (
-            "consensus.leading:Replicator.maybe_commit",
+            "consensus.leader:Replicator.maybe_commit",
             "if index <= self._log.commit or self._log.term_at(index) != self._term:",
             "if index <= self._log.commit:",
         ),
@@ -107,7 +107,7 @@ ELECTIONS = (
         "a leader that nobody answers leads on",
         "R10",
         (
-            "consensus.leading:Leading.tick",
+            "consensus.leader:Leading.tick",
             "if self._settings.check_quorum and not is_quorum(",
             "if False and not is_quorum(",
         ),
@@ -139,7 +139,7 @@ ELECTIONS = (
         "a leader proposes while it hands over",
         "R13",
         (
-            "consensus.leading:Leading.propose",
+            "consensus.leader:Leading.propose",
             "if self.transferee is not None:",
             "if False:",
         ),
@@ -153,7 +153,7 @@ ELECTIONS = (
             "if True or is_opened(",
         ),
         (
-            "consensus.leading:Leading._tell_transferee",
+            "consensus.leader:Leading._tell_transferee",
             "if not self._may_be_followed:",
             "if False:",
         ),

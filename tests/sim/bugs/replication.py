@@ -3,7 +3,7 @@
 from sim.bugs.patching import bug
 
 NO_HASH_CHECK = (
-    "consensus.leading:Leading._acknowledged",
+    "consensus.leader:Leading._acknowledged",
     "if point.hash != reply.hash:",
     "if False:",
 )
@@ -13,7 +13,7 @@ REPLICATION = (
         "an append that comes late removes what came after it",
         "R15",
         (
-            "consensus.following:receive_append",
+            "consensus.follower:receive_append",
             "    if append.entries or log.term_at(index) == append.term:\n",
             "    if append.entries and log.commit <= index < log.last:\n"
             "        log.truncate(index + 1)\n"
@@ -24,7 +24,7 @@ REPLICATION = (
         "an acknowledgement says more than the message proved",
         "R16",
         (
-            "consensus.following:receive_append",
+            "consensus.follower:receive_append",
             "return AppendOutcome(FollowerAnswer.MATCHED, RaftIndex(index))",
             "return AppendOutcome(FollowerAnswer.MATCHED, log.last)",
         ),
@@ -35,12 +35,12 @@ REPLICATION = (
         "a refusal lowers what is known to be held",
         "R17",
         (
-            "consensus.leading:PeerProgress.refused",
+            "consensus.leader:PeerProgress.refused",
             "self._enter(Flow.PROBE)",
             "self.match = min(self.match, RaftIndex(agree_index))\n        self._enter(Flow.PROBE)",
         ),
         (
-            "consensus.leading:PeerProgress.refused",
+            "consensus.leader:PeerProgress.refused",
             "if previous_index <= self.match:",
             "if previous_index < 0:",
         ),
@@ -49,12 +49,12 @@ REPLICATION = (
         "a heartbeat commits what the follower may not hold",
         "R19",
         (
-            "consensus.leading:Replicator.heartbeat_commit",
+            "consensus.leader:Replicator.heartbeat_commit",
             "return min(self._log.commit, self.peers[peer].match)",
             "return self._log.commit",
         ),
         (
-            "consensus.following:Following.receive_heartbeat",
+            "consensus.follower:Following.receive_heartbeat",
             "if self._log.last_term == heartbeat.term:",
             "if True:",
         ),
@@ -63,12 +63,12 @@ REPLICATION = (
         "an append is believed without its previous entry",
         "§5.3",
         (
-            "consensus.following:_judge",
+            "consensus.follower:_judge",
             "verdict = proposals.check(entry, previous_hash)",
             "verdict = EntryVerdict.ACCEPT",
         ),
         (
-            "consensus.following:receive_append",
+            "consensus.follower:receive_append",
             "if previous_term != append.previous_term:",
             "if previous_term is None:",
         ),
@@ -93,7 +93,7 @@ REPLICATION = (
         "a leader counts its own copy before it is durable",
         "R22",
         (
-            "consensus.leading:Replicator._match",
+            "consensus.leader:Replicator._match",
             "match[self._own_id] = self._log.stable",
             "match[self._own_id] = self._log.last",
         ),
@@ -102,7 +102,7 @@ REPLICATION = (
         "a follower acknowledges before its copy is durable",
         "R45",
         (
-            "consensus.following:Following.acknowledge",
+            "consensus.follower:Following.acknowledge",
             "self._send_durably(leader,",
             "self._send(leader,",
         ),
@@ -110,9 +110,9 @@ REPLICATION = (
     bug(
         "a peer that was probed once is never probed again",
         "R23",
-        ("consensus.leading:PeerProgress.heard", "self.lost()", "pass"),
+        ("consensus.leader:PeerProgress.heard", "self.lost()", "pass"),
         (
-            "consensus.leading:Leading.answered",
+            "consensus.leader:Leading.answered",
             "self._feed(sender, asks=True)",
             "self._feed(sender)",
         ),
@@ -122,7 +122,7 @@ REPLICATION = (
         "a leader sends ahead of acknowledgements without limit",
         "R24",
         (
-            "consensus.leading:PeerProgress.may_send",
+            "consensus.leader:PeerProgress.may_send",
             "return len(self.in_flight) < messages_max and self.in_flight_bytes < bytes_max",
             "return True",
         ),
@@ -131,7 +131,7 @@ REPLICATION = (
         "a new leader has no room for the first entry of its term",
         "R25",
         (
-            "consensus.leading:Leading.__init__",
+            "consensus.leader:Leading.__init__",
             "self.uncommitted_bytes = 0",
             "self.uncommitted_bytes = log.size_of(log.commit + 1, log.last)",
         ),
@@ -151,7 +151,7 @@ REPLICATION = (
         "a leader goes back one entry at a time where logs differ",
         "R27",
         (
-            "consensus.leading:Leading.answered",
+            "consensus.leader:Leading.answered",
             "agree_index=agree.index",
             "agree_index=message.previous_index - 1",
         ),
@@ -160,7 +160,7 @@ REPLICATION = (
     bug(
         "an append replaces what is committed",
         "R20",
-        ("consensus.following:_extend", "if first <= log.commit:", "if False:"),
+        ("consensus.follower:_extend", "if first <= log.commit:", "if False:"),
         ("consensus.log:Log.truncate", "assert self.commit < first <=", "assert first <="),
         mode="byzantine",
         temper="many elections",
@@ -168,19 +168,19 @@ REPLICATION = (
     bug(
         "a leader accepts without limit what nobody commits",
         "R25",
-        ("consensus.leading:Leading.propose", "if self.uncommitted_bytes and (", "if False and ("),
+        ("consensus.leader:Leading.propose", "if self.uncommitted_bytes and (", "if False and ("),
         (
             "node.replica.raft:Proposer.propose",
             "if raft.last_index - raft.commit_index >= self._in_flight_max:",
             "if False:",
         ),
-        ("ledger.bounded:Shares.take", "if not self.has_room(owner, size):", "if False:"),
+        ("ledger.quotas:Shares.take", "if not self.has_room(owner, size):", "if False:"),
     ),
     bug(
         "what comes twice is a conflict",
         "R26",
         (
-            "consensus.following:receive_append",
+            "consensus.follower:receive_append",
             "if not _holds(log, entry):",
             "if True:",
         ),

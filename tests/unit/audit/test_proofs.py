@@ -7,20 +7,20 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from branches import Branch
-from builders import START_MS, Consortium
 from click.testing import CliRunner
-from recorded import RIGHT, Recorder, dataset, grant_request, receipts, record_ledger
+from support.factories import START_MS, Consortium
+from support.forged_ledgers import Branch
+from support.leveldb_ledger import RIGHT, Recorder, dataset, grant_request, receipts, record_ledger
 from vectors.proof_files import shown_by
 
-from audit.evidence import Convicted
+from audit.evidence.format import Convicted
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.check import Proved, check_proof
 from audit.proofs.format import Proof, ProofRefused, parse_proof
 from audit.sources import leveldb
+from cli.audit.prove import KINDS as COMMANDS_KINDS
+from cli.audit.prove import check_file
 from cli.main import main
-from cli.proofs import KINDS as COMMANDS_KINDS
-from cli.proofs import check_file
 from contracts import grants
 from contracts.exchanges import Receipt, ReceiptLine, Receipts
 from ledger import store_keys

@@ -5,10 +5,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from branches import Branch, write_store
-from builders import Consortium
 from click.testing import CliRunner
-from recorded import dataset
+from support.factories import Consortium
+from support.forged_ledgers import Branch, write_store
+from support.leveldb_ledger import dataset
 
 from audit.proofs.build import Prover
 from audit.proofs.check import check_tlog_proof

@@ -10,9 +10,9 @@ from datetime import UTC, datetime
 
 import msgspec
 import pytest
-from branches import cosign
-from builders import START_MS
-from recorded import grant_request, receipts
+from support.factories import START_MS
+from support.forged_ledgers import cosign
+from support.leveldb_ledger import grant_request, receipts
 from vectors.proof_files import EXCHANGE, golden_branch, shown_by
 
 from audit.proofs.build import Prover

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from branches import Branch, write_store
-from builders import START_MS, Consortium
 from click.testing import CliRunner
-from recorded import TAG_KEY, dataset, grant_request, receipts
+from support.factories import START_MS, Consortium
+from support.forged_ledgers import Branch, write_store
+from support.leveldb_ledger import TAG_KEY, dataset, grant_request, receipts
 from test_emergencies_listed import Flood
 
 from audit.proofs.build import Prover, Unprovable
@@ -20,7 +20,7 @@ from audit.proofs.format import Proof, ProofRefused, RecordPart, TimelineStateme
 from cli.main import main
 from contracts import exchanges as forms
 from contracts.grants import GrantApprove, GrantDecision
-from contracts.questions import QuestionAsk
+from contracts.inquiries import QuestionAsk
 from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode

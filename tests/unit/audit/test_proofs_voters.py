@@ -6,19 +6,19 @@ from typing import Any
 
 import msgspec
 import pytest
-from branches import Branch, cosign
-from builders import START_MS, Consortium, joining_enrolment, signer
-from recorded import dataset
+from support.factories import START_MS, Consortium, joining_enrolment, signer
+from support.forged_ledgers import Branch, cosign
+from support.leveldb_ledger import dataset
 
-from audit.admissions import admitted, signatories_in
-from audit.blame import blame
-from audit.evidence import check_evidence, evidence_file
+from audit.evidence.admissions import admitted, signatories_in
+from audit.evidence.equivocation import blame
+from audit.evidence.format import check_evidence, evidence_file
+from audit.evidence.statements import signatories_of
 from audit.proofs.build import Prover
 from audit.proofs.check import Proved, check_proof
 from audit.proofs.format import ProofRefused, VoterChain, accept_one_spelling
 from audit.proofs.trust import CHAIN_BYTES_MAX, Trust
-from audit.signed import signatories_of
-from audit.verify import Audit
+from audit.verify.verifier import Audit
 from contracts.consortium import node
 from contracts.governance import Ballot, Propose
 from contracts.membership import AdmitDepartment, AdmitNode, ChangeVoters

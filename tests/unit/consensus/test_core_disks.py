@@ -1,7 +1,7 @@
 """The core's part of what disks and clients do: R42, R45 to R47, R52, R53."""
 
 import pytest
-from raft_cluster import FIVE, A, B, C, Cluster, Node, appended, made, of
+from support.raft_cluster import FIVE, A, B, C, Cluster, Node, appended, made, of
 
 from consensus import ProposalRefused, Role
 from consensus import messages as m

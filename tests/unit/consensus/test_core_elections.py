@@ -2,7 +2,7 @@
 
 import msgspec
 import pytest
-from raft_cluster import (
+from support.raft_cluster import (
     FIVE,
     THREE,
     A,

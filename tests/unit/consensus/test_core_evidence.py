@@ -1,7 +1,7 @@
 """Lies: R20, A1, A6 and A12 as far as the core sees them."""
 
 import pytest
-from raft_cluster import (
+from support.raft_cluster import (
     FIVE,
     THREE,
     A,

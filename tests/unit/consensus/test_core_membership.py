@@ -1,7 +1,7 @@
 """Changing members by joint consensus: R12, R28 to R36, and what the argument in `core` needs."""
 
 import pytest
-from raft_cluster import (
+from support.raft_cluster import (
     FIVE,
     THREE,
     A,
@@ -21,7 +21,7 @@ from raft_cluster import (
 
 from consensus import Configuration, Flow, ProposalRefused, Raft, Role, Settings
 from consensus import messages as m
-from consensus.leading import Leading
+from consensus.leader import Leading
 from consensus.memory import MemoryStorage, UnsignedProposals
 from consensus.types import is_lost, is_majority, is_quorum, quorum_index
 

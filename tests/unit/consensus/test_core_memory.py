@@ -2,7 +2,7 @@
 
 from hashlib import sha256
 
-from raft_cluster import A, appended, made
+from support.raft_cluster import A, appended, made
 
 from consensus import EntryPoint, EntryVerdict, HardState, LogEntry, Unwritten
 from consensus import messages as m

@@ -1,6 +1,6 @@
 """What a driver from outside needs: to force what time and the network do, and to see all of it."""
 
-from raft_cluster import A, B, C, Cluster, Node, appended, made, of
+from support.raft_cluster import A, B, C, Cluster, Node, appended, made, of
 
 from consensus import Flow
 from consensus import messages as m

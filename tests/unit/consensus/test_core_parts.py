@@ -1,7 +1,19 @@
 """The core's parts by themselves: log, outbox, memory, and what comes out."""
 
 import pytest
-from raft_cluster import ONE, START, A, B, C, Node, SignedProposals, appended, made, of, point
+from support.raft_cluster import (
+    ONE,
+    START,
+    A,
+    B,
+    C,
+    Node,
+    SignedProposals,
+    appended,
+    made,
+    of,
+    point,
+)
 
 from consensus import EntryPoint, EntryVerdict, Unwritten
 from consensus import messages as m

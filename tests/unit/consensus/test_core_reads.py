@@ -1,6 +1,6 @@
 """Linearizable reads: R48 to R51, and the ways in which a read is refused."""
 
-from raft_cluster import FIVE, ONE, THREE, A, B, C, Cluster, D, E, Node, made, of
+from support.raft_cluster import FIVE, ONE, THREE, A, B, C, Cluster, D, E, Node, made, of
 
 from consensus import Configuration, Role, Settings
 from consensus import messages as m

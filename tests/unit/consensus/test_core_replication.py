@@ -1,7 +1,7 @@
 """Replication, one pitfall after another: R1, R15 to R19; and the follower's rule."""
 
 import pytest
-from raft_cluster import (
+from support.raft_cluster import (
     FIVE,
     A,
     B,
@@ -20,7 +20,7 @@ from raft_cluster import (
 
 from consensus import EntryPoint, Flow, LogEntry, Role, SnapshotWanted
 from consensus import messages as m
-from consensus.following import AppendOutcome, FollowerAnswer, receive_append
+from consensus.follower import AppendOutcome, FollowerAnswer, receive_append
 from consensus.log import Log
 from consensus.memory import MemoryStorage
 from consensus.ready import Equivocation, ReplacementRefused

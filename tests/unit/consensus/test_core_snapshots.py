@@ -1,7 +1,7 @@
 """Where the log begins: compaction, offers, installed states (R33, R34, R37 to R41)."""
 
 import pytest
-from raft_cluster import THREE, A, B, C, Cluster, D, Node, agreed, appended, made, of, point
+from support.raft_cluster import THREE, A, B, C, Cluster, D, Node, agreed, appended, made, of, point
 
 from consensus import (
     Configuration,

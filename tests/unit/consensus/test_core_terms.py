@@ -1,7 +1,7 @@
 """Who leads on, steps down or takes over, one pitfall after another: R9 to R11, R47; and time."""
 
 import pytest
-from raft_cluster import (
+from support.raft_cluster import (
     FIVE,
     ONE,
     A,

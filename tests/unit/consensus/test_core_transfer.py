@@ -1,7 +1,7 @@
 """Handing leadership over: R13, R14, the voters' consents, and peers that do not know how."""
 
 import pytest
-from raft_cluster import FIVE, THREE, A, B, C, Cluster, D, Node, agreed, consents, made, of
+from support.raft_cluster import FIVE, THREE, A, B, C, Cluster, D, Node, agreed, consents, made, of
 
 from consensus import Configuration, ProposalRefused, Role, Settings, TransferRefused
 from consensus import messages as m

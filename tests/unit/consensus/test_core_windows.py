@@ -3,25 +3,11 @@
 from typing import get_args
 
 import pytest
-from raft_cluster import (
-    FIVE,
-    ONE,
-    A,
-    B,
-    C,
-    Cluster,
-    D,
-    E,
-    Node,
-    appended,
-    made,
-    of,
-    point,
-)
+from support.raft_cluster import FIVE, ONE, A, B, C, Cluster, D, E, Node, appended, made, of, point
 
 from consensus import Configuration, Flow, PeerProgress, ProposalRefused, Role, Settings
 from consensus import messages as m
-from consensus.leading import AGAIN_BYTES_MAX, PROBE_BYTES, QUIET_BYTES, QUIET_HEARTBEATS
+from consensus.leader import AGAIN_BYTES_MAX, PROBE_BYTES, QUIET_BYTES, QUIET_HEARTBEATS
 
 LONG = made(1, 1, 1, 1, 1, 1, 1, 1, 1)
 
@@ -323,7 +309,7 @@ def test_an_append_is_cut_by_bytes_and_holds_one_entry_at_least() -> None:
 
 
 def test_an_append_is_cut_by_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("consensus.leading.ENTRIES_MAX", 2)
+    monkeypatch.setattr("consensus.leader.ENTRIES_MAX", 2)
     node = Node(A)
     node.lead()
     for _ in range(5):

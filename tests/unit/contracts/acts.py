@@ -15,11 +15,10 @@ from harness import (
 )
 from refused_by_machine import withdrawal
 
-from contracts.adoption import DocumentPublish
 from contracts.calendars import Calendar
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
 from contracts.grants import GrantAmend, GrantDefer
-from contracts.indexes import SubjectsIndex, SubjectsRecount
+from contracts.inquiries import QuestionAsk
 from contracts.membership import AdoptDocument
 from contracts.policies import (
     Citation,
@@ -27,7 +26,8 @@ from contracts.policies import (
     GrantPermit,
     PolicyPublish,
 )
-from contracts.questions import QuestionAsk
+from contracts.shared_documents import DocumentPublish
+from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from ledger.codec import encode
 from ledger.records import Record
 

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from builders import Consortium, joining_enrolment, signer
 from harness import CITY, Ledger, Stage
+from support.factories import Consortium, joining_enrolment, signer
 
 from contracts.consortium import next_step
 from contracts.governance import Ballot, Proposal, Propose, Withdraw, proposal

@@ -26,15 +26,15 @@ from harness import (
     wanted,
 )
 
-from contracts.acts import NodeAct
-from contracts.catalog import DatasetWithdraw
+from contracts.admin_events import NodeAct
+from contracts.catalogue import DatasetWithdraw
 from contracts.consortium import NodeSupports
 from contracts.grants import GrantApprove, GrantDefer
-from contracts.indexes import SubjectsIndex, SubjectsRecount
+from contracts.inquiries import QuestionAnswer
 from contracts.keys import NodeMove
 from contracts.membership import RaiseRules, SuspendDepartment
 from contracts.policies import PolicyWithdraw
-from contracts.questions import QuestionAnswer
+from contracts.usage_index import SubjectsIndex, SubjectsRecount
 
 
 def golden_ledger(stage: Council | None = None) -> Council:

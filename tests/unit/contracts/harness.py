@@ -1,9 +1,9 @@
 """A ledger in memory for the contracts' tests: it executes entries and checks itself.
 
 `Ledger` holds what a node derives from blocks (state, pages of its tree, nonces, lists, leaves) in
-dicts and executes entries with `contracts.machine.execute_entry`, signatures checked. `verify`
-proves the whole of it again from its leaves and values. `Stage` is a ledger on which a dataset is
-published and a grant on it approved; its methods make the bodies that tests send.
+dicts and executes entries with `contracts.state_machine.execute_entry`, signatures checked.
+`verify` proves the whole of it again from its leaves and values. `Stage` is a ledger on which a
+dataset is published and a grant on it approved; its methods make the bodies that tests send.
 """
 
 from collections.abc import Mapping, Sequence
@@ -13,9 +13,9 @@ from hashlib import sha256
 from typing import Any, Self
 
 import msgspec
-from builders import START_MS, Consortium
+from support.factories import START_MS, Consortium
 
-from contracts.catalog import DatasetOffer, Description, Field
+from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.consortium import RULES_KNOWN, genesis_state
 from contracts.exchanges import (
     Acknowledgement,
@@ -41,8 +41,8 @@ from contracts.grants import (
     parse_grant,
 )
 from contracts.limits import Limits
-from contracts.machine import Candidate, ExecutedBlock, candidate, execute_entry, genesis_tip
 from contracts.state import acts_list, grant_key, receipts_list
+from contracts.state_machine import Candidate, ExecutedBlock, candidate, execute_entry, genesis_tip
 from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.blocks import Entry, Step, block_hash, parse_block_header

@@ -11,16 +11,16 @@ from collections.abc import Sequence
 from hashlib import sha256
 from typing import Any
 
-from builders import Consortium
 from harness import TAG_KEY, Ledger, description, lines_of, receipt, receipt_lines, token
 from msgspec.structs import replace
 from oracle import DAY_MS, HOUR_MS, Oracle, Right
 from ruled import drawn, text
+from support.factories import Consortium
 
 import contracts.emergencies as emergencies
 import contracts.policies as policies
 from audit.cedar import ENGINE, decide
-from contracts.catalog import DatasetOffer, DatasetWithdraw, dataset
+from contracts.catalogue import DatasetOffer, DatasetWithdraw, dataset
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,

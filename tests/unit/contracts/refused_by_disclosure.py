@@ -1,7 +1,6 @@
 """Cases that a contract refuses: of what persons see of exchanges, and of indexes of uses."""
 
 from acts import amendment, co_approved, deferral, deferred, emergency, indexed, recounted
-from builders import START_MS
 from harness import (
     CONSUMER,
     DAY_MS,
@@ -15,9 +14,10 @@ from harness import (
     wanted,
 )
 from refused_by_machine import refused
+from support.factories import START_MS
 
 from contracts.grants import GrantApprove, GrantDefer
-from contracts.indexes import SubjectsIndex
+from contracts.usage_index import SubjectsIndex
 from ledger.records import Record
 
 LATEST_MS = START_MS + 366 * DAY_MS

@@ -1,7 +1,6 @@
 """Cases that a contract refuses: of exchanges."""
 
 from acts import amendment, shared_onward, with_dataset_withdrawn
-from builders import START_MS
 from harness import (
     CONSUMER,
     DAY_MS,
@@ -15,6 +14,7 @@ from harness import (
     wanted,
 )
 from refused_by_machine import refused
+from support.factories import START_MS
 
 from contracts.exchanges import Receipts
 from contracts.limits import Hours, Rate

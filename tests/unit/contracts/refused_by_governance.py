@@ -8,10 +8,16 @@ import refused_by_grants
 import refused_by_policies
 import refused_by_questions
 from acts import indexed, recounted
-from builders import enrolment_of, joining_enrolment, node_description, sign_in_issuer, signer
 from council import NEWCOMER, Council
 from harness import CONSUMER, PROVIDER, STRANGER, Sent, token, wanted
 from refused_by_machine import CASES, refused
+from support.factories import (
+    enrolment_of,
+    joining_enrolment,
+    node_description,
+    sign_in_issuer,
+    signer,
+)
 
 from contracts.consortium import DEPARTMENT_KEYS_MAX, DEPARTMENT_NODES_MAX, node
 from contracts.governance import OPEN_PROPOSALS_MAX

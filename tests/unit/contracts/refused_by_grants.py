@@ -3,7 +3,6 @@
 from itertools import pairwise
 
 from acts import amendment, co_approved, confirmed, derived, put_forward
-from builders import START_MS
 from harness import (
     CONSUMER,
     DAY_MS,
@@ -17,13 +16,14 @@ from harness import (
     wanted,
 )
 from refused_by_machine import refused
+from support.factories import START_MS
 
-from contracts.adoption import DocumentPublish
 from contracts.calendars import DEFAULT_CALENDAR
 from contracts.governance import Propose
 from contracts.grants import GrantApprove
 from contracts.limits import Hours, Rate
 from contracts.membership import RetireDepartment
+from contracts.shared_documents import DocumentPublish
 from ledger.codec import encode
 
 

@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 import msgpack
 import msgspec
-from builders import Consortium, signer
 from harness import (
     DAY_MS,
     PEOPLE,
@@ -23,8 +22,9 @@ from harness import (
     receipt_lines,
     token,
 )
+from support.factories import Consortium, signer
 
-from contracts.catalog import DatasetWithdraw
+from contracts.catalogue import DatasetWithdraw
 from contracts.exchanges import Denials, Line, Receipts
 from contracts.grants import GrantApprove
 from ledger.attachments import items_root

@@ -4,7 +4,7 @@ from acts import asked_why
 from harness import CONSUMER, PROVIDER, Sent, Stage, token
 from refused_by_machine import refused
 
-from contracts.questions import QuestionAnswer
+from contracts.inquiries import QuestionAnswer
 from ledger.records import Record
 
 

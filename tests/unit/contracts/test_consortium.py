@@ -2,8 +2,8 @@
 
 import msgspec
 import pytest
-from builders import DEPARTMENTS, Consortium, signer
 from harness import CITY, token
+from support.factories import DEPARTMENTS, Consortium, signer
 
 from contracts.consortium import (
     NODES_MAX,

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-from builders import Consortium
 from council import Council
 from harness import CITY, DAY_MS, description, offer, wanted
+from support.factories import Consortium
 
-from contracts import catalog, machine
-from contracts.acts import NodeAct
-from contracts.catalog import Description
+from contracts import catalogue, state_machine
+from contracts.admin_events import NodeAct
+from contracts.catalogue import Description
 from contracts.consortium import (
     SETTINGS,
     NodeSupports,
@@ -22,11 +22,11 @@ from contracts.consortium import (
     setting,
     supported_rules,
 )
-from contracts.machine import contract_of
 from contracts.membership import ChangeSetting, RaiseRules
 from contracts.refusals import Refusal
 from contracts.registry import CONTRACTS
 from contracts.state import Context
+from contracts.state_machine import contract_of
 from ledger import records
 from ledger.codec import Decoder, encode
 from ledger.errors import LaterVersion
@@ -126,7 +126,7 @@ def test_a_contract_is_in_force_since_its_rules(
     later = replace(before, judge=refuse, since=2, before=before)
     brought = replace(before, since=2)
     changed = {**CONTRACTS, "grant.request": later, "grant.wish": brought}
-    monkeypatch.setattr(machine, "CONTRACTS", changed)
+    monkeypatch.setattr(state_machine, "CONTRACTS", changed)
     assert contract_of("grant.request", rules=1) is before
     assert contract_of("grant.wish", rules=1) is None
     wish = council.sign("tourism", "grant.wish", wanted())
@@ -150,7 +150,7 @@ def test_a_body_may_use_a_later_field_since_its_rules(
 
     body: Decoder[GrownAct] = Decoder(GrownAct, what="act", bytes_max=4096)
     grown = replace(CONTRACTS["node.act"], body=body)
-    monkeypatch.setattr(machine, "CONTRACTS", {**CONTRACTS, "node.act": grown})
+    monkeypatch.setattr(state_machine, "CONTRACTS", {**CONTRACTS, "node.act": grown})
     without, using = (GrownAct("node-changed", (), "", place) for place in ("", "the archive"))
     assert encode(without) == encode(NodeAct("node-changed", (), ""))
     assert body.decode(encode(NodeAct("node-changed", (), ""))) == without
@@ -201,8 +201,8 @@ def test_a_document_may_use_a_later_field_since_its_rules(
         licence: str = ""
 
     form: Decoder[GrownDescription] = Decoder(GrownDescription, what="dataset", bytes_max=9_999)
-    monkeypatch.setattr(catalog, "_DESCRIPTION", form)
-    plain = msgspec.structs.asdict(catalog.parse_description(description()))
+    monkeypatch.setattr(catalogue, "_DESCRIPTION", form)
+    plain = msgspec.structs.asdict(catalogue.parse_description(description()))
     using = encode(GrownDescription(**plain | {"licence": "CC0"}))
     change = council.sign("health", "dataset.change", offer(), document=using)
     assert council.codes(change) == ["invalid-dataset"]

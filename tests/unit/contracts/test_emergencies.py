@@ -2,7 +2,6 @@
 
 import pytest
 from acts import amendment, co_approved, confirmed, emergency, review
-from builders import START_MS
 from council import Council
 from harness import (
     CONSUMER,
@@ -14,6 +13,7 @@ from harness import (
     offer,
     wanted,
 )
+from support.factories import START_MS
 
 from contracts.emergencies import EmergencyConfirm, unreviewed
 from contracts.grants import overdue, standing, turn

@@ -2,9 +2,9 @@
 
 import msgspec
 import pytest
-from builders import START_MS, Consortium, enrolment_of, node_description, signer
 from council import NEWCOMER, Council
 from harness import CONSUMER, DAY_MS, PROVIDER, STRANGER, description, offer, token, wanted
+from support.factories import START_MS, Consortium, enrolment_of, node_description, signer
 
 from contracts.consortium import (
     DEPARTMENT_KEYS_MAX,

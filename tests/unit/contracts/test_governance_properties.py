@@ -6,8 +6,8 @@ from typing import Any
 
 import dumb_council
 import pytest
-from builders import Consortium, joining_enrolment, signer
 from council import Council
+from support.factories import Consortium, joining_enrolment, signer
 
 from contracts import consortium
 from contracts.governance import proposal

@@ -1,7 +1,6 @@
 """Grants: who may take them from one state to the next, and when they let an exchange through."""
 
 import pytest
-from builders import START_MS
 from harness import (
     CONSUMER,
     DAY_MS,
@@ -14,8 +13,9 @@ from harness import (
     wanted,
 )
 from msgspec import structs
+from support.factories import START_MS
 
-from contracts.catalog import FIELDS_MAX
+from contracts.catalogue import FIELDS_MAX
 from contracts.grants import (
     Act,
     Deferral,

@@ -6,8 +6,8 @@ from acts import amendment, deferral, deferred
 from council import Council
 from harness import CONSUMER, DAY_MS, PROVIDER, Stage
 
-from contracts.indexes import disclosed
 from contracts.membership import ChangeSetting
+from contracts.usage_index import disclosed
 
 
 def test_a_deferral_ends_by_itself_and_never_for_an_earlier_index(stage: Stage) -> None:

@@ -2,9 +2,9 @@
 
 import msgspec
 import pytest
-import signing
-from builders import sign_in_issuer, signer
 from council import Council
+from support import id_tokens
+from support.factories import sign_in_issuer, signer
 
 from contracts.issuers import ISSUERS_MAX, Issuer, IssuerKey, issuer_values, issuers, portals
 from contracts.issuers import read_issuer as read
@@ -32,10 +32,10 @@ def test_as_many_issuers_count_as_are_allowed() -> None:
     assert council.codes(one_more) == ["limit-reached"]
 
 
-@pytest.mark.parametrize("algorithm", signing.KEYS)
+@pytest.mark.parametrize("algorithm", id_tokens.KEYS)
 def test_a_published_key_comes_back_as_it_was(algorithm: str) -> None:
-    key = signing.KEYS[algorithm]
-    named = signing.described(key, portals=[{"department": "health", "client_id": "my-data"}])
+    key = id_tokens.KEYS[algorithm]
+    named = id_tokens.described(key, portals=[{"department": "health", "client_id": "my-data"}])
     issuer = read(named)
     assert [each.algorithm for each in issuer.keys] == [algorithm]
     assert read(issuer_values(issuer)) == issuer
@@ -79,4 +79,4 @@ def test_a_faulty_issuer_is_refused(issuer: Issuer, code: str) -> None:
 )
 def test_a_key_of_another_kind_is_named(jwk: dict[str, object]) -> None:
     with pytest.raises(Malformed, match="issuer's key"):
-        read(signing.described() | {"keys": {"keys": [jwk]}})
+        read(id_tokens.described() | {"keys": {"keys": [jwk]}})

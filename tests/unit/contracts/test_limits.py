@@ -4,10 +4,10 @@ from itertools import pairwise
 
 import pytest
 from acts import amendment
-from builders import START_MS
 from harness import DAY_MS, PROVIDER, Stage
 from hypothesis import given
 from hypothesis import strategies as st
+from support.factories import START_MS
 
 from contracts.limits import Counts, Hours, Limits, Rate
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import pytest
 from month import City
 
-from audit.policies import automatic_decisions
+from audit.reports.policy_replay import automatic_decisions
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.records import parse_leaf
@@ -84,7 +84,10 @@ def test_two_busy_months_of_any_city_are_judged_as_the_oracle_judges_them(seed: 
 
 
 BROKEN = {
-    "anybody may stop a grant": ("contracts.lifecycle.may_stop", lambda known, department: None),
+    "anybody may stop a grant": (
+        "contracts.grant_lifecycle.may_stop",
+        lambda known, department: None,
+    ),
     "no limit counts": ("contracts.exchanges.exhausted", lambda known, more, *, time_ms: None),
     "nothing is too late": ("contracts.exchanges.standing", lambda view, known, *, time_ms: None),
     "any policy may be cited": (

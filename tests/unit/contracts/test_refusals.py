@@ -6,7 +6,6 @@ instead of a record.
 
 import msgspec
 import pytest
-from builders import Consortium
 from council import Council
 from harness import (
     CONSUMER,
@@ -23,8 +22,9 @@ from harness import (
 )
 from refused_by_governance import ALL_CASES
 from refused_by_machine import Case
+from support.factories import Consortium
 
-from contracts.catalog import DatasetWithdraw
+from contracts.catalogue import DatasetWithdraw
 from contracts.exchanges import ExchangeRequest, admissible
 from contracts.refusals import REFUSALS, Refusal
 from contracts.registry import CONTRACTS, Contract

@@ -3,7 +3,7 @@
 import base64
 
 import pytest
-from builders import Consortium
+from support.factories import Consortium
 
 from ledger.checkpoints import (
     Checkpoint,

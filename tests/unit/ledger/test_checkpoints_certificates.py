@@ -5,10 +5,10 @@ from hashlib import sha256
 from itertools import combinations
 
 import pytest
-from builders import Consortium
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from hypothesis import given
 from hypothesis import strategies as st
+from support.factories import Consortium
 
 from ledger.blocks import VoterSets
 from ledger.checkpoints import (

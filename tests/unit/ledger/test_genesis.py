@@ -6,9 +6,9 @@ from hashlib import sha256
 
 import msgspec
 import pytest
-from builders import Consortium
 from hypothesis import given
 from hypothesis import strategies as st
+from support.factories import Consortium
 
 from ledger.codec import encode
 from ledger.errors import BadSignature, LaterVersion, Malformed

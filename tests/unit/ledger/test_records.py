@@ -4,9 +4,9 @@ from hashlib import sha256
 
 import msgpack
 import pytest
-from builders import START_MS, Consortium
 from hypothesis import given
 from hypothesis import strategies as st
+from support.factories import START_MS, Consortium
 
 from ledger.attachments import (
     ITEMS_MAX,

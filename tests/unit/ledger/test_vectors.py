@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 import msgpack
-import plain_vrf
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+from support import reference_vrf
 from vectors.decoders import AGAIN
 from vectors.generate import GOLDEN, golden_text
 from vectors.plain import from_json
@@ -429,7 +429,7 @@ def test_commitments_tags_and_plain_hashes_hold_by_hand() -> None:
         assert data_of(vector) == sha256(head + rest).digest()
     tag = BY_NAME["subject-tag/person"]
     message = b"concordat/subject/v1\x00" + field(tag, "grant_id") + tag["identifier"].encode()
-    output = plain_vrf.verify(field(tag, "public_key"), message, field(tag, "proof"))
+    output = reference_vrf.verify(field(tag, "public_key"), message, field(tag, "proof"))
     assert output is not None and data_of(tag) == output[:32]
     root = BY_NAME["subjects-root/two"]
     ledger_id, blinding, tags = (field(root, name) for name in ("ledger_id", "blinding", "tags"))

@@ -1,10 +1,10 @@
 """`ledger.vrf`: RFC 9381's examples, and proofs that nobody may take."""
 
 import nacl.bindings
-import plain_vrf
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support import reference_vrf
 
 from ledger.vrf import PROOF_BYTES, VrfKey, output_of, verified
 
@@ -58,7 +58,7 @@ def test_the_rfcs_examples_hold(example: tuple[str, ...]) -> None:
     assert key.public_key == public_key
     assert key.prove(message) == proof
     assert key.output(message) == output_of(proof) == verified(public_key, message, proof) == output
-    assert plain_vrf.verify(public_key, message, proof) == output
+    assert reference_vrf.verify(public_key, message, proof) == output
 
 
 @settings(max_examples=10)
@@ -67,14 +67,14 @@ def test_a_proof_holds_with_no_other_bit(seed: bytes, message: bytes, bit: int) 
     key = VrfKey(seed)
     proof = key.prove(message)
     output = verified(key.public_key, message, proof)
-    assert output == key.output(message) == plain_vrf.verify(key.public_key, message, proof)
+    assert output == key.output(message) == reference_vrf.verify(key.public_key, message, proof)
     changed = (int.from_bytes(proof, "big") ^ 1 << bit).to_bytes(PROOF_BYTES, "big")
     assert verified(key.public_key, message, changed) is None
     assert verified(key.public_key, message + b"x", proof) is None
 
 
 def test_a_scalar_has_one_encoding() -> None:
-    scalar = int.from_bytes(PROOF[48:], "little") + plain_vrf.Q
+    scalar = int.from_bytes(PROOF[48:], "little") + reference_vrf.Q
     assert scalar < 2**256
     assert verified(KEY.public_key, b"somebody", PROOF[:48] + scalar.to_bytes(32, "little")) is None
 
@@ -99,14 +99,14 @@ def test_points_of_low_or_mixed_order_are_neither_keys_nor_proofs(point: str) ->
 
 def test_a_second_proof_with_a_point_of_mixed_order_is_refused() -> None:
     """A holder of the key can make one that the RFC's own rule accepts: its challenge is even."""
-    low = plain_vrf.point_of(bytes.fromhex(ORDER_TWO))
-    gamma = plain_vrf.point_of(PROOF[:32])
-    assert low is not None and gamma is not None and plain_vrf.BASE is not None
-    point = plain_vrf.add(gamma, low)
+    low = reference_vrf.point_of(bytes.fromhex(ORDER_TWO))
+    gamma = reference_vrf.point_of(PROOF[:32])
+    assert low is not None and gamma is not None and reference_vrf.BASE is not None
+    point = reference_vrf.add(gamma, low)
     seed = bytes(range(32))
-    secret = plain_vrf.secret_of(seed)
-    proof = plain_vrf.prove_with(secret, b"somebody", point)
-    assert plain_vrf.verify(KEY.public_key, b"somebody", proof) == output_of(PROOF)
+    secret = reference_vrf.secret_of(seed)
+    proof = reference_vrf.prove_with(secret, b"somebody", point)
+    assert reference_vrf.verify(KEY.public_key, b"somebody", proof) == output_of(PROOF)
     assert verified(KEY.public_key, b"somebody", proof) is None
 
 

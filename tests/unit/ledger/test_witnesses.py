@@ -4,7 +4,7 @@ from base64 import b64encode
 from hashlib import sha256
 
 import pytest
-from builders import signer
+from support.factories import signer
 
 from ledger.errors import Malformed
 from ledger.notes import COSIGNATURE_TYPE, ED25519_TYPE, Note, NoteSignature, key_id

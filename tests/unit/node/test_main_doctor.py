@@ -8,23 +8,23 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-import databases
 import pytest
 from click.testing import CliRunner, Result
 from demo.cluster import Cluster, DemoFailed, program, run
-from founding import found_here
+from support import databases
+from support.in_process_cluster import found_here
 
 from consensus.messages import PROTOCOL_VERSION
 from node.admin.commands import main
+from node.admin.doctor import _apps, report
 from node.config import load_config
-from node.operator.checks import HealthCheck, local_checks
-from node.operator.doctor import _apps, report
+from node.credentials.identity import load_genesis, load_identity
 from node.peers.frames import REQUEST, Chunk, Ended, FrameType, Hello, frame_of, read_frame
 from node.peers.tls import make_context
 from node.replica.ports import Watermark
-from node.shell.identity import load_genesis, load_identity
-from node.shell.store.leveldb import LevelStore
+from node.storage.leveldb import LevelStore
 from node.storage.watermark import WatermarkFile
+from node.tasks.health_checks import HealthCheck, local_checks
 
 SOURCE = '\n[sources.x]\ndataset = "x"\n'
 
@@ -193,7 +193,7 @@ def test_a_source_that_cannot_be_opened_is_named(folder: Path, source: str, said
 
 def test_a_database_that_hangs_is_named(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It takes the login, and answers no statement."""
-    monkeypatch.setattr("node.operator.doctor.SOURCE_S", 2.0)
+    monkeypatch.setattr("node.admin.doctor.SOURCE_S", 2.0)
 
     with databases.hanging_postgres() as url:
         add(folder, f'{SOURCE}kind = "sql"\nurl = "{url}"\ntable = "x"')

@@ -4,12 +4,12 @@ from pathlib import Path
 
 from click.testing import CliRunner
 from demo.cluster import Cluster
-from founding import found_here, recovery_of
+from support.in_process_cluster import found_here, recovery_of
 
 from node.admin.commands import main
-from node.console.people import People
+from node.console.pseudonyms import People
+from node.credentials.identity import load_identity
 from node.exchange.vault import Vault
-from node.shell.identity import load_identity
 
 
 def test_a_pseudonym_is_resolved_also_after_a_restore(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 from demo.cluster import Cluster
-from founding import found_here, recovery_of
+from support.in_process_cluster import found_here, recovery_of
 
 from contracts.consortium import KeyState
 from contracts.state import record_key_key
@@ -14,12 +14,12 @@ from ledger import store_keys
 from ledger.codec import encode
 from node.admin.commands import main
 from node.admin.commands.common import explained
+from node.admin.init import enrol_without_node, make_guest
 from node.config import load_config
-from node.http.consortium_models import KeyRecoveryWanted
-from node.operator.setup import enrol_without_node, make_guest
+from node.credentials.identity import load_genesis, load_identity
+from node.http.schemas.consortium import KeyRecoveryWanted
 from node.replica.ports import Batch, Watermark
-from node.shell.identity import load_genesis, load_identity
-from node.shell.store.leveldb import LevelStore
+from node.storage.leveldb import LevelStore
 
 
 @pytest.fixture

@@ -8,23 +8,23 @@ from pathlib import Path
 from typing import Any
 
 import httpx2
-import node_loop
 import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from founding import founded, with_tls
+from support import event_loop
+from support.in_process_cluster import founded, with_tls
 
 import node.server.main
 from node.config import Config, load_config
+from node.credentials.identity import mark_spent
 from node.errors import ConfigInvalid, Unavailable
 from node.http.app import make_app
-from node.operator import health
 from node.peers.tls import own_certificate
 from node.runtime.node import Node
 from node.server.main import serve
 from node.server.wiring import running
-from node.shell.identity import mark_spent
-from node.shell.joining import NOBODY
+from node.tasks import health
+from node.tasks.state_sync import NOBODY
 
 
 async def answers(config: Config, *paths: str) -> list[Any]:
@@ -39,7 +39,7 @@ def test_a_certificate_and_another_ones_key_are_refused(tmp_path: Path) -> None:
     certificate, _ = own_certificate(bytes(32))
     _, key = own_certificate(bytes([1]) * 32)
     with pytest.raises(ConfigInvalid, match="cannot be used") as refused:
-        node_loop.run(serve(with_tls(tmp_path, certificate, key)))
+        event_loop.run(serve(with_tls(tmp_path, certificate, key)))
     assert "belong together" in refused.value.remedy
 
 
@@ -51,7 +51,7 @@ def test_an_encrypted_key_is_refused_and_no_password_asked_for(tmp_path: Path) -
         serialization.BestAvailableEncryption(b"secret"),
     )
     with pytest.raises(ConfigInvalid, match="is encrypted"):
-        node_loop.run(serve(with_tls(tmp_path, certificate, key)))
+        event_loop.run(serve(with_tls(tmp_path, certificate, key)))
 
 
 def test_without_a_folder_for_temporary_files_a_node_does_not_start(
@@ -64,7 +64,7 @@ def test_without_a_folder_for_temporary_files_a_node_does_not_start(
 
     monkeypatch.setattr(tempfile, "gettempdir", none)
     with pytest.raises(Unavailable, match="temporary files") as refused:
-        node_loop.run(answers(config))
+        event_loop.run(answers(config))
     assert "PrivateTmp=yes" in refused.value.remedy
 
 
@@ -83,7 +83,7 @@ def test_a_signal_counts_also_while_a_node_begins_anew(
         async with asyncio.timeout(60):
             await serve(load_config(founded(tmp_path) / "node.toml"))
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ def test_a_signal_counts_also_while_a_node_begins_anew(
 def test_a_spent_node_says_what_makes_a_new_one(tmp_path: Path, standing: str, way: str) -> None:
     folder = founded(tmp_path)
     mark_spent(folder / "keys", standing=standing, detail="it was so decided")
-    ready, refused = node_loop.run(
+    ready, refused = event_loop.run(
         answers(load_config(folder / "node.toml"), "/readyz", "/v1/datasets")
     )
     assert ready["waits_for"].count("concordat-node") == 1 and way in ready["waits_for"]
@@ -117,6 +117,6 @@ def test_a_node_that_was_not_restarted_after_an_update_says_so(
                     return found
                 await asyncio.sleep(0.01)
 
-    found = node_loop.run(checked())
+    found = event_loop.run(checked())
     assert found.state == "warning" and found.remedy == "`systemctl restart concordat`"
     assert found.text == f"it runs version {health.VERSION}, and 99.0 is installed"

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from demo.cluster import free_ports
 from demo.sources import Postgres, postgres_fits
-from machine import unable
+from support.requirements import unable
 
 
 @pytest.mark.slow

@@ -4,14 +4,14 @@ import asyncio
 from pathlib import Path
 
 import msgspec
-import node_loop
 import pytest
-from founding import founded
+from support import event_loop
+from support.in_process_cluster import founded
 
 from node.config import load_config
-from node.console.openid import is_ours
+from node.console.oidc import is_ours
 from node.console.sessions import CookieSigner, Pauses, Session, SessionContent, Sessions
-from node.http.tokens import Tokens
+from node.credentials.tokens import Tokens
 from node.server.wiring import running
 
 
@@ -40,7 +40,7 @@ def test_a_session_ends_with_sign_out_and_with_its_token(tmp_path: Path) -> None
             tokens.revoke("ann")
             assert sessions.find(cookies[1]) is None
 
-    node_loop.run(try_out())
+    event_loop.run(try_out())
 
 
 def test_many_sign_outs_end_only_sessions_of_the_same_person(
@@ -70,7 +70,7 @@ def test_many_sign_outs_end_only_sessions_of_the_same_person(
             again = begin("bob")
             assert sessions.find(sessions.cookie(again)) == again
 
-    node_loop.run(try_out())
+    event_loop.run(try_out())
 
 
 class Departure(msgspec.Struct, array_like=True):
@@ -118,5 +118,5 @@ def test_each_wrong_token_waits_longer_and_a_right_one_never() -> None:
         pauses.right("10.0.0.1")
         await pauses.wrong("10.0.0.1")
 
-    node_loop.run(try_out())
+    event_loop.run(try_out())
     assert waited == [1, 2, 4, 8, 16, 30, 30, 1, 1]

@@ -4,8 +4,8 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any
 
-import node_loop
 import pytest
+from support import event_loop
 
 from contracts.exchanges import Void
 from ledger.codec import encode
@@ -32,7 +32,7 @@ def test_new_items_never_delay_those_that_wait() -> None:
             third, urgent = add(3_600.0), add(0.0)
             assert await third == await urgent == LEFT
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 def test_what_outlasts_an_outage_goes_into_a_new_record(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -59,4 +59,4 @@ def test_what_outlasts_an_outage_goes_into_a_new_record(monkeypatch: pytest.Monk
         assert isinstance(await waits, CertifiedItem)
         assert [len(draft.items) for draft in built] == [1, 1]
 
-    node_loop.run(scene())
+    event_loop.run(scene())

@@ -7,19 +7,19 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from builders import START_MS
+from support.factories import START_MS
 
 from contracts.exchanges import Receipt, Receipts
 from contracts.state import receipts_list
 from ledger import store_keys
 from ledger.codec import encode
 from ledger.types import Height, LeafIndex
+from node.credentials.identity import create_identity
 from node.credentials.record_signer import Author, Draft
 from node.exchange.batcher import ACTOR
 from node.exchange.bulk import Bulk
-from node.exchange.journal import Journal
+from node.exchange.bulk_journal import Journal
 from node.runtime.notifier import Notifier
-from node.shell.identity import create_identity
 
 ZERO = bytes(32)
 

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from contracts.exchanges import ExchangeRequest
+from node.admin.init import init_node
+from node.credentials.identity import load_identity
 from node.exchange import idempotency_store
 from node.exchange.consumer import Received
 from node.exchange.release_fetcher import Attempt
 from node.exchange.spool import Spool
-from node.operator.setup import init_node
-from node.shell.identity import load_identity
 from node.system.alarms import Alarms
 
 CHUNKS = 12

@@ -4,8 +4,8 @@ from collections.abc import AsyncGenerator
 from math import inf
 from pathlib import Path
 
-import node_loop
 import pytest
+from support import event_loop
 
 from ledger.codec import encode
 from ledger.tree import leaf_hash
@@ -37,4 +37,4 @@ def test_an_answer_without_room_ends_its_call_at_once(tmp_path: Path) -> None:
             await arriving.take(chunks)
         assert ended
 
-    node_loop.run(scene())
+    event_loop.run(scene())

@@ -23,15 +23,15 @@ from urllib.parse import parse_qsl, urlsplit
 
 import duckdb
 import pytest
-from databases import mariadb, postgres
 from sqlalchemy import create_engine
+from support.databases import mariadb, postgres
 
-from contracts.catalog import Condition, Operator, Query, QueryRefused, SourceField
-from node.exchange.sources.files import FileSource
-from node.exchange.sources.http import HttpSource
-from node.exchange.sources.port import PLAIN, Notations, Source, SourceMisbehaved
-from node.exchange.sources.sql import SqlSource
-from node.exchange.sources.values import tests_of as checks_of  # else pytest runs it
+from contracts.catalogue import Condition, Operator, Query, QueryRefused, SourceField
+from node.sources.base import PLAIN, Notations, Source, SourceMisbehaved
+from node.sources.coercion import tests_of as checks_of  # else pytest runs it
+from node.sources.files import FileSource
+from node.sources.http import HttpSource
+from node.sources.sql import SqlSource
 
 TYPES = ("text", "integer", "decimal", "boolean", "date", "timestamp")
 OPERATORS: tuple[Operator, ...] = ("=", "in", "<=", ">=", "<", ">")

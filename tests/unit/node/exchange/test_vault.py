@@ -7,6 +7,7 @@ import pytest
 
 from contracts.subjects import subject_tag, tag_proof
 from ledger.vrf import VrfKey
+from node.credentials.identity import create_identity
 from node.errors import StoreInUse, StoreMissing, Unavailable
 from node.exchange.vault import (
     Begun,
@@ -22,7 +23,6 @@ from node.exchange.vault import (
     open_vault,
 )
 from node.replica.errors import StoreCorrupt
-from node.shell.identity import create_identity
 from node.system.alarms import Alarms
 
 SEED = bytes(range(32))

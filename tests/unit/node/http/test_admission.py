@@ -9,17 +9,18 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import httpx2
-import node_loop
 import pytest
-from founding import founded
+from support import event_loop
+from support.in_process_cluster import founded
 
 from node.config import load_config
+from node.credentials.tokens import Tokens
 from node.exchange.consumer import Consumer
-from node.http import admission, exchanges
+from node.http import admission
 from node.http.admission import LARGE_BODY_BYTES, ConcurrencyLimiter
 from node.http.app import make_app
 from node.http.problems import Problem
-from node.http.tokens import Tokens
+from node.http.routes import exchanges
 from node.server.wiring import running
 
 EXCHANGE = {"grant_id": "0" * 64, "purpose": "dpv:Marketing", "case": "A", "query": {}}
@@ -41,7 +42,7 @@ def run_as_app(tmp_path: Path, test: Callable[[httpx2.AsyncClient], Awaitable[No
         ):
             await test(client)
 
-    node_loop.run(main())
+    event_loop.run(main())
 
 
 def take_all(limiter: ConcurrencyLimiter, stack: ExitStack, principal: str) -> int:

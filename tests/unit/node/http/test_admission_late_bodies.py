@@ -6,15 +6,15 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-import node_loop
 import pytest
-from founding import founded
 from starlette.types import ASGIApp
+from support import event_loop
+from support.in_process_cluster import founded
 
 from node.config import load_config
 from node.console.sessions import COOKIE
+from node.credentials.tokens import Tokens
 from node.http.app import make_app
-from node.http.tokens import Tokens
 from node.server.wiring import running
 
 OFFER = {
@@ -76,7 +76,7 @@ def test_a_token_that_is_revoked_before_its_body_comes_writes_nothing(
             answer = await post(make_app(service), "/v1/datasets", headers, body, revoke)
             assert answer[0] == status, answer
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 @pytest.mark.parametrize(("revoked", "signs_in"), [("ann", True), ("nobody", False)])
@@ -94,4 +94,4 @@ def test_a_session_that_ends_before_its_form_comes_has_to_sign_in(
             _, _, page = await post(app, path, FORM | {"cookie": cookie}, b"title=Trees", revoke)
             assert (b'name="secret"' in page) == signs_in
 
-    node_loop.run(scene())
+    event_loop.run(scene())

@@ -6,7 +6,7 @@ import pytest
 from pyshacl import validate
 from rdflib import Graph
 
-from contracts.catalog import Dataset, DatasetOffer, Description, Field
+from contracts.catalogue import Dataset, DatasetOffer, Description, Field
 from node.http.dcat import Offered, describe
 
 

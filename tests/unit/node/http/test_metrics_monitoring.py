@@ -9,16 +9,16 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-import node_loop
 import pytest
-from founding import founded
-from machine import needs_tool
+from support import event_loop
+from support.in_process_cluster import founded
+from support.requirements import needs_tool
 
 from node.config import load_config
 from node.http.metrics import exposition
-from node.operator.checks import BACKUP_FILE
 from node.peers.tls import own_certificate
 from node.server.wiring import running
+from node.tasks.health_checks import BACKUP_FILE
 
 MONITORING = Path(__file__).resolve().parents[4] / "docker" / "monitoring"
 NAME = re.compile(r"\b(?:concordat|process)_\w+")
@@ -88,7 +88,7 @@ def metrics() -> str:
             return exposition(service).decode()
 
     with TemporaryDirectory() as folder:
-        return node_loop.run(read(founded(Path(folder) / "node")))
+        return event_loop.run(read(founded(Path(folder) / "node")))
 
 
 def dashboard() -> list[str]:

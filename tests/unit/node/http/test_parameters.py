@@ -6,11 +6,11 @@ from pathlib import Path
 
 import httpx2
 import pytest
-from interface import APP
 from starlette.types import Receive, Scope, Send
+from support.openapi import APP
 
+from node.credentials.tokens import Token
 from node.http.problems import MEDIA_TYPE, TYPE_PREFIX
-from node.http.tokens import Token
 
 ROUTES = [
     (verb, path)

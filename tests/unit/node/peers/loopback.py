@@ -11,14 +11,14 @@ from datetime import UTC, datetime
 from hashlib import sha256
 from typing import Any
 
-import node_loop
-from builders import signer
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from demo.cluster import free_ports
 from nacl.signing import SigningKey
+from support import event_loop
+from support.factories import signer
 
 from consensus.messages import PROTOCOL_VERSION
 from node.peers import Peer, PeerLimits, PeerNetwork
@@ -37,7 +37,7 @@ def on_the_products_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Call
 
     @functools.wraps(test)
     def run(**arguments: Any) -> None:
-        node_loop.run(test(**arguments))
+        event_loop.run(test(**arguments))
 
     return run
 

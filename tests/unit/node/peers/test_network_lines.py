@@ -6,8 +6,8 @@ import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-import node_loop
 from loopback import node_id, tls_key, tls_seed
+from support import event_loop
 
 from consensus import messages
 from ledger.checkpoints import SignedCheckpoint
@@ -54,7 +54,7 @@ async def _a_full_queue_makes_room() -> None:
 
 
 def test_a_newer_message_of_a_kind_takes_the_place_of_older_ones_in_a_full_queue() -> None:
-    node_loop.run(_a_full_queue_makes_room())
+    event_loop.run(_a_full_queue_makes_room())
 
 
 async def _others_keep_their_place_and_order() -> None:
@@ -69,7 +69,7 @@ async def _others_keep_their_place_and_order() -> None:
 
 
 def test_other_kinds_keep_their_place_and_what_has_none_is_dropped() -> None:
-    node_loop.run(_others_keep_their_place_and_order())
+    event_loop.run(_others_keep_their_place_and_order())
 
 
 async def _too_large_even_then() -> None:
@@ -80,7 +80,7 @@ async def _too_large_even_then() -> None:
 
 
 def test_a_message_may_find_no_room_in_spite_of_what_is_let_go() -> None:
-    node_loop.run(_too_large_even_then())
+    event_loop.run(_too_large_even_then())
 
 
 def test_what_a_newer_message_makes_stale() -> None:

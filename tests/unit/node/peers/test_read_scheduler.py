@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Any
 
-import node_loop
 import pytest
+from support import event_loop
 
 from ledger.signatures import Signer
 from node.peers.read_scheduler import (
@@ -116,7 +116,7 @@ def test_a_connection_passes_a_flood(source: str, served: bool, data: bytes) -> 
             await port.go_on(5)
             assert port.pieces == ["flood", "app", "flood", "flood", "flood"]
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 def test_a_heartbeat_needs_no_turn_and_others_read_less_while_one_waits() -> None:
@@ -130,7 +130,7 @@ def test_a_heartbeat_needs_no_turn_and_others_read_less_while_one_waits() -> Non
             assert port.pieces == ["leader"]
             assert len(reader.get_buffer(-1)) == PIECE_BYTES
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 @pytest.mark.parametrize("piece_s", [PIECE_S_MAX, 4 * PIECE_S_MAX, 100 * PIECE_S_MAX])
@@ -141,7 +141,7 @@ def test_a_pause_follows_a_slow_piece_however_slow_it_was(piece_s: float) -> Non
             assert port.pieces == []
             await port.go_on(1)
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 def test_connections_that_have_ended_wait_for_no_turn() -> None:
@@ -157,7 +157,7 @@ def test_connections_that_have_ended_wait_for_no_turn() -> None:
             await port.go_on(1)
             assert port.pieces == ["app"]
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 def test_bytes_that_wait_arrive_whole_and_before_the_end() -> None:
@@ -171,7 +171,7 @@ def test_bytes_that_wait_arrive_whole_and_before_the_end() -> None:
             await until(lambda: taker.is_lost)
             assert taker.taken == data + data[::-1] and not taker.place.is_behind
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 def test_a_turn_does_not_end_the_pause_that_a_protocol_wants() -> None:
@@ -185,7 +185,7 @@ def test_a_turn_does_not_end_the_pause_that_a_protocol_wants() -> None:
             taker.transport.resume_reading()
             assert taker.transport.is_reading()
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 def test_a_connection_that_is_cut_or_fails_while_it_waits_holds_up_no_other() -> None:
@@ -202,7 +202,7 @@ def test_a_connection_that_is_cut_or_fails_while_it_waits_holds_up_no_other() ->
             assert (port.pieces, faults) == (["failing", "last"], ["a piece was not read"])
             assert failing.is_lost and not last.is_lost
 
-    node_loop.run(scene())
+    event_loop.run(scene())
 
 
 RECORD_BYTES = 23
@@ -211,7 +211,7 @@ RECORD_BYTES = 23
 KEYS = [Signer(bytes(32)).public_key]
 
 
-@pytest.mark.parametrize("run", [node_loop.run, asyncio.run], ids=["uvloop", "asyncio"])
+@pytest.mark.parametrize("run", [event_loop.run, asyncio.run], ids=["uvloop", "asyncio"])
 @pytest.mark.parametrize("has_dialled", [False, True])
 def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
     has_dialled: bool, run: Callable[..., None]
@@ -272,7 +272,7 @@ def test_tiny_records_are_decrypted_in_turns_also_after_a_pause(
     assert 0 < taken["outside"] <= SHORT_BYTES // RECORD_BYTES
 
 
-@pytest.mark.parametrize("run", [node_loop.run, asyncio.run], ids=["uvloop", "asyncio"])
+@pytest.mark.parametrize("run", [event_loop.run, asyncio.run], ids=["uvloop", "asyncio"])
 def test_a_handshake_and_a_stream_arrive_whole_if_their_pieces_wait(
     run: Callable[..., None],
 ) -> None:
@@ -336,4 +336,4 @@ def test_a_connection_that_is_cut_in_its_handshake_does_not_count_as_open() -> N
         with other, pytest.raises(ConnectionResetError):
             await opening
 
-    node_loop.run(scene())
+    event_loop.run(scene())

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
-from builders import START_MS, Consortium
-from recorded import Recorder, dataset, grant_request
+from support.factories import START_MS, Consortium
+from support.leveldb_ledger import Recorder, dataset, grant_request
 
 from contracts.grants import GrantApprove
 from node.replica.chain import Chain, LedgerClock
@@ -15,7 +15,7 @@ from node.replica.errors import StoreCorrupt
 from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import Accepted, Rejected
 from node.replica.write_buffer import WriteBuffer
-from node.shell.store.leveldb import LevelStore
+from node.storage.leveldb import LevelStore
 
 NOW_MS = 1_700_000_000_000
 

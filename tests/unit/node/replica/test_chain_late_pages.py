@@ -3,17 +3,17 @@
 from pathlib import Path
 
 import pytest
-from recorded import Recorder, dataset
+from support.leveldb_ledger import Recorder, dataset
 
 from audit.sources.directory import DirectorySource
-from audit.verify import Audit
+from audit.verify.verifier import Audit
 from ledger import store_keys
 from ledger.state_tree import StateTree, newest_tree
 from ledger.types import Height
 from node.replica.errors import StoreCorrupt, StoreTooNew
 from node.replica.ports import Batch, Watermark
 from node.replica.settings import ReplicaSettings
-from node.shell.store.leveldb import LevelStore
+from node.storage.leveldb import LevelStore
 
 PER_BLOCK = 3
 """Records of each round, each in a block of its own."""

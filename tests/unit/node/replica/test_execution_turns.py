@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from builders import START_MS
-from recorded import Recorder
+from support.factories import START_MS
+from support.leveldb_ledger import Recorder
 
 from contracts.exchanges import Denials, Line
 from ledger import store_keys

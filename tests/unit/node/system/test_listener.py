@@ -4,8 +4,8 @@ import asyncio
 import socket
 from collections.abc import Iterator
 
-import node_loop
 import pytest
+from support import event_loop
 
 from node.system.listener import ConnectionSlot, ConnectionTable, Listener, bind, client_network
 
@@ -111,7 +111,7 @@ def test_a_connection_that_reads_nothing_gives_way_at_once() -> None:
             await asyncio.wait_for(ended.wait(), 10)
         acceptor.close()
 
-    node_loop.run(give_way())
+    event_loop.run(give_way())
 
 
 def test_a_connection_that_comes_as_the_port_closes_is_closed_too() -> None:
@@ -139,4 +139,4 @@ def test_a_connection_that_comes_as_the_port_closes_is_closed_too() -> None:
             assert await asyncio.to_thread(client.recv, 1) == b""
             await asyncio.wait_for(ended.wait(), 10)
 
-    node_loop.run(close_at_once())
+    event_loop.run(close_at_once())

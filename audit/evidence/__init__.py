@@ -1,0 +1,1 @@
+"""Detection of forks and equivocation, and self-contained evidence of them."""

@@ -1,0 +1,1 @@
+"""Reports on a verified ledger: SQL queries, reconciliation, lineage and usage statistics."""

@@ -1,0 +1,1 @@
+"""Verification of a whole ledger from its bytes. Start with `verifier`."""

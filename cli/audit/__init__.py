@@ -1,0 +1,1 @@
+"""`concordat audit`: commands that verify and query ledgers and proofs."""

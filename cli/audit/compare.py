@@ -1,0 +1,256 @@
+"""`concordat audit compare` and `blame`: compare two ledgers, and find nodes that signed both."""
+
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import click
+
+from audit.evidence.admissions import signatories_in
+from audit.evidence.equivocation import blame
+from audit.evidence.forks import Comparison, Readable, Relation, compare, ledger_of, place
+from audit.evidence.format import check_evidence, evidence_file
+from audit.evidence.statements import (
+    CheckpointSignature,
+    ProposalSignature,
+    Statements,
+    parse_shown_proposal,
+)
+from audit.sources.live import LiveSource
+from audit.sources.open import OldCheckpoint, check_ledger, is_live, open_ledger, read_checkpoint
+from audit.verify.verifier import Unreadable
+from cli.audit.open_ledger import unreadable
+from cli.audit.prove import GenesisOption, read_genesis, show_convicted, write_new
+from cli.client import target_options
+from cli.output import Failure, JsonOption, console, emit_json
+from ledger.checkpoints import contradict
+from ledger.errors import Malformed
+from ledger.genesis import GenesisFile
+from ledger.signatures import self_test
+
+OtherTokenOption = click.option(
+    "--other-token",
+    "other_tokens",
+    multiple=True,
+    help="Token for the second running node that is named, the third, and so on.",
+)
+
+_WORDS: dict[Relation, str] = {
+    "same": "the same",
+    "prefix": "one is a prefix of the other",
+    "fork": "FORKED",
+    "unknown": "not known",
+}
+
+
+@click.command(name="compare")
+@click.argument("one")
+@click.argument("other")
+@OtherTokenOption
+@target_options
+@JsonOption
+def compare_command(
+    one: str,
+    other: str,
+    other_tokens: tuple[str, ...],
+    token: str | None,
+    as_json: bool,
+) -> None:
+    """Compare the ledgers ONE and OTHER: the same, one a prefix of the other, or forked, and where.
+
+    Each is a data directory or copy, a running node's URL, or the file of an old checkpoint (a
+    signed note, a certificate, or what `audit verify` remembers). Exit 0 if they are the same or
+    one is a prefix, 1 if they forked or a checkpoint is beyond the end of the other ledger.
+
+    \b
+    concordat audit compare old-checkpoint.note https://node.example:8400 \\
+        --token @auditor.token
+    concordat audit compare https://a.example:8400 https://b.example:8400 \\
+        --token @a.token --other-token @b.token
+    """
+    with ExitStack() as stack:
+        sides = _sides((one, other), token, other_tokens, stack)
+        ids = [_ledger_id(side) for side in sides]
+        if None not in ids and ids[0] != ids[1]:
+            raise Failure(
+                f"{one} and {other} are different ledgers", "Compare two copies of one ledger."
+            )
+        try:
+            facts = _compared(sides)
+        except Malformed as error:
+            raise Failure(
+                f"{one} and {other} cannot be compared: {error}",
+                "Run `concordat audit verify` on each; it names what is missing.",
+            ) from None
+    if as_json:
+        emit_json({"one": one, "other": other, **facts})
+    else:
+        console.print(f"{one} and {other}: {_WORDS[facts['relation']]}", markup=False)
+        for name, value in facts.items():
+            if name != "relation" and value is not None:
+                console.print(f"  {name.replace('_', ' '):18} {value}", markup=False)
+        if facts["relation"] == "fork":
+            console.print(f"\n`concordat audit blame {one} {other}` names who signed both.")
+    if facts["relation"] in ("fork", "unknown"):
+        raise SystemExit(1)
+
+
+def _sides(
+    targets: Sequence[str],
+    token: str | None,
+    other_tokens: Sequence[str],
+    stack: ExitStack,
+    genesis: GenesisFile | None = None,
+) -> list[Readable | OldCheckpoint]:
+    """Open everything that was named. With a genesis, refuse other ledgers, and read nodes' signed
+    statements too.
+
+    Running nodes take the tokens in order. The last token serves all that are left.
+    """
+    tokens = [token, *other_tokens]
+    sides: list[Readable | OldCheckpoint] = []
+    for target in targets:
+        used = (tokens.pop(0) if len(tokens) > 1 else tokens[0]) if is_live(target) else None
+        try:
+            if is_live(target) or Path(target).is_dir():
+                opened = open_ledger(target, used, statements=genesis is not None)
+                sides.append(stack.enter_context(opened))
+            else:
+                sides.append(read_checkpoint(Path(target)))
+            if genesis is not None:
+                check_ledger(target, _ledger_id(sides[-1]), genesis)
+        except Unreadable as error:
+            raise unreadable(error, target) from None
+    return sides
+
+
+def _ledger_id(side: Readable | OldCheckpoint) -> bytes | None:
+    return side.checkpoint.ledger_id if isinstance(side, OldCheckpoint) else ledger_of(side)
+
+
+def _compared(sides: list[Readable | OldCheckpoint]) -> dict[str, Any]:
+    one, other = sides
+    if isinstance(one, OldCheckpoint) and isinstance(other, OldCheckpoint):
+        return {"relation": _two_checkpoints(one, other)}
+    if isinstance(one, OldCheckpoint):
+        assert not isinstance(other, OldCheckpoint)
+        return {"relation": place(one.checkpoint, other), "checkpoint": _shown(one)}
+    if isinstance(other, OldCheckpoint):
+        return {"relation": place(other.checkpoint, one), "checkpoint": _shown(other)}
+    return _facts(compare(one, other))
+
+
+def _two_checkpoints(one: OldCheckpoint, other: OldCheckpoint) -> Relation:
+    if one.checkpoint == other.checkpoint:
+        return "same"
+    return "fork" if contradict(one.checkpoint, other.checkpoint) else "unknown"
+
+
+def _shown(old: OldCheckpoint) -> str:
+    entry = old.checkpoint
+    return f"height {entry.height}, {entry.tree_size} leaves, root {entry.root.hex()}"
+
+
+def _facts(found: Comparison) -> dict[str, Any]:
+    names = ("one", "other")
+    return {
+        "relation": found.relation,
+        "common_height": found.common.height,
+        "common_leaves": found.common.tree_size,
+        "common_root": found.common.root.hex(),
+        "differs_at_leaf": found.leaf_index,
+        "shorter": None if found.shorter is None else names[found.shorter],
+        **{f"{name}_height": end.height for name, end in zip(names, found.ends, strict=True)},
+        **{f"{name}_root": end.root.hex() for name, end in zip(names, found.ends, strict=True)},
+    }
+
+
+def _signed(sides: Sequence[Readable | OldCheckpoint], ledger_id: bytes) -> Statements:
+    """Collect signatures on a ledger's old checkpoints, and proposals that running nodes show."""
+    checkpoints: list[CheckpointSignature] = []
+    proposals: list[ProposalSignature] = []
+    for side in sides:
+        if isinstance(side, OldCheckpoint):
+            if side.checkpoint.ledger_id == ledger_id:
+                checkpoints += [
+                    CheckpointSignature(side.checkpoint, each) for each in side.cosignatures
+                ]
+        elif isinstance(side, LiveSource):
+            for data in side.proposals:
+                with suppress(Malformed):
+                    proposals.append(parse_shown_proposal(data, ledger_id))
+    return Statements(tuple(checkpoints), tuple(proposals))
+
+
+@click.command(name="blame")
+@click.argument("targets", nargs=-1, required=True)
+@GenesisOption
+@click.option(
+    "-o",
+    "--output",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="Evidence file to write, for `audit check`; nothing is overwritten. Each further ledger "
+    "has a file of its own: NAME-2.json.",
+)
+@OtherTokenOption
+@target_options
+@JsonOption
+def blame_command(
+    targets: tuple[str, ...],
+    genesis_path: Path,
+    output: Path | None,
+    other_tokens: tuple[str, ...],
+    token: str | None,
+    as_json: bool,
+) -> None:
+    """Name the departments, and only those, that signed two contradicting statements.
+
+    TARGETS are data directories or copies, running nodes' URLs, and files of old checkpoints with
+    their signatures. One directory or node is enough where the node kept evidence. Exit 1 if
+    somebody is named.
+
+    Such statements are two checkpoints that no single ledger can have, or two contradicting
+    proposals of one leader in one term. Ledgers of different length, lost messages and crashes
+    accuse nobody. Departments that joined later are listed apart, because only the founders that
+    admitted them identify them: compare the fingerprint of their enrolment.
+
+    \b
+    concordat audit blame node-a/data node-b/data --genesis genesis.json \\
+        -o evidence.json
+    concordat audit blame https://a.example:8400 https://b.example:8400 \\
+        --token @a.token --other-token @b.token --genesis genesis.json
+    """
+    self_test()
+    genesis = read_genesis(genesis_path)
+    if output is not None and output.exists():
+        raise Failure(f"{output} is there already", "Choose another name; nothing is overwritten.")
+    with ExitStack() as stack:
+        sides = _sides(targets, token, other_tokens, stack, genesis)
+        stores = [side for side in sides if not isinstance(side, OldCheckpoint)]
+        evidence = []
+        for file in genesis.lineage:
+            signatories = signatories_in(file, stores)
+            more = _signed(sides, file.ledger_id)
+            found = blame(signatories, file.ledger_id, stores, more=more)
+            if found:
+                evidence.append(evidence_file(found, file, signatories))
+    if not evidence:
+        if as_json:
+            emit_json({"departments": [], "vouched": [], "accused": []})
+        else:
+            console.print("Nobody signed two things that contradict each other.")
+        return
+    convicted = [check_evidence(data, genesis) for data in evidence]
+    if output is not None:
+        for number, data in enumerate(evidence, 1):
+            name = output.stem if number == 1 else f"{output.stem}-{number}"
+            write_new(output.with_stem(name), data)
+    if as_json:
+        accused = tuple(entry for each in convicted for entry in each.accused)
+        emit_json(replace(convicted[0], accused=accused).facts())
+    else:
+        for each in convicted:
+            show_convicted(each)
+    raise SystemExit(1)

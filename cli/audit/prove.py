@@ -1,0 +1,311 @@
+"""`concordat audit prove` and `concordat audit check`: stand-alone proof files."""
+
+import inspect
+import re
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from audit.evidence.forks import Readable
+from audit.evidence.format import EVIDENCE_START, Convicted, check_evidence
+from audit.id_prefix import SHORT_MIN, ids_of
+from audit.proofs.build import Prover, Unprovable
+from audit.proofs.check import Proved, check_proof, check_tlog_proof
+from audit.proofs.format import PROOF_BYTES_MAX, ProofRefused
+from audit.proofs.trust import Trust
+from audit.sources.open import open_ledger
+from audit.sources.paths import ExistingFile
+from audit.sources.replayed import ReplayedSource
+from cli.client import names_of, short_name, target_options
+from cli.output import ROUNDING, Failure, JsonOption, console, emit_json
+from contracts.refusals import moment
+from ledger.errors import LedgerError
+from ledger.genesis import GenesisFile, parse_genesis_file
+from ledger.signatures import self_test
+from ledger.tlog_proofs import FIRST_LINE
+
+GenesisOption = click.option(
+    "--genesis",
+    "genesis_path",
+    required=True,
+    type=ExistingFile,
+    help="The genesis file: the only thing that is trusted.",
+)
+
+KINDS = {
+    "record": (("RECORD_ID",), "the record is in the ledger"),
+    "receipt": (("EXCHANGE_ID",), "the exchange has this receipt"),
+    "grant": (("GRANT_ID",), "the grant's terms and status"),
+    "absence": (("CONSUMER", "PUBLISHER/DATASET"), "no grant lets CONSUMER read it"),
+    "receipts": (("GRANT_ID",), "all receipts under the grant"),
+    "grants": (("PUBLISHER/DATASET",), "all grants on the dataset"),
+    "datasets": (("DEPARTMENT",), "all datasets of the department"),
+    "timeline": (("GRANT_ID",), "all records about the grant"),
+    "emergencies": ((), "all grants that began as an emergency"),
+    "voters": ((), "the voters since genesis; many proofs share this file"),
+}
+"""The arguments and the meaning of each file that `audit prove` makes, by its `Prover` method."""
+
+VotersOption = click.option(
+    "--voters",
+    "voters_path",
+    type=ExistingFile,
+    help="The ledger's voter chain, once its voters have changed.",
+)
+
+
+@click.command()
+@click.argument("kind", type=click.Choice(tuple(KINDS)))
+@click.argument("arguments", nargs=-1)
+@click.argument("target")
+@GenesisOption
+@click.option(
+    "-o",
+    "--output",
+    required=True,
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="File to write; nothing is overwritten.",
+)
+@click.option(
+    "--format",
+    "form",
+    type=click.Choice(("json", "tlog-proof")),
+    default="json",
+    help="A record's proof can also be written as a C2SP tlog-proof.",
+)
+@target_options
+def prove(
+    kind: str,
+    arguments: tuple[str, ...],
+    target: str,
+    genesis_path: Path,
+    output: Path,
+    form: str,
+    token: str | None,
+) -> None:
+    """Prove one statement about the ledger in TARGET, in a file for `audit check`.
+
+    TARGET is a stopped node's data directory or a copy; or an export or a running node's URL, whose
+    ledger is executed again here first. The proof is as of the newest certificate.
+
+    \b
+    KIND and ARGUMENTS:
+    {kinds}
+
+    \b
+    concordat audit prove record 5b88423e… /var/lib/concordat/data \\
+        --genesis genesis.json -o record.json
+    concordat audit prove absence housing health/vaccinations data \\
+        --genesis genesis.json -o none.json
+    concordat audit prove grant $GRANT https://node.example:8400 \\
+        --token @auditor.token --genesis genesis.json -o grant.json
+    """
+    shape, _ = KINDS[kind]
+    if len(arguments) != len(shape):
+        raise click.UsageError(f"{kind} takes {' '.join(shape) or 'nothing'}, then TARGET")
+    if form != "json" and kind != "record":
+        raise click.UsageError(f"{form} is for a record; take json for other statements")
+    if output.exists():
+        raise Failure(f"{output} is there already", "Choose another name; nothing is overwritten.")
+    self_test()
+    genesis = read_genesis(genesis_path)
+    try:
+        with open_ledger(target, token, genesis=genesis) as source:
+            ready = source if source.whole else ReplayedSource(genesis, source)
+            prover = Prover(genesis, ready)
+            make = getattr(prover, kind if form == "json" else "tlog_proof")
+            data = make(*_values(ready, shape, arguments))
+    except Unprovable as error:
+        raise Failure(str(error), error.remedy) from None
+    write_new(output, data)
+    height = prover.certificate.height
+    console.print(f"{output}: {len(data)} bytes, as of height {height}", markup=False)
+
+
+prove.help = inspect.cleandoc(prove.help or "").format(
+    kinds="\n".join(
+        f"  {' '.join((kind, *shape)):37}{meaning}" for kind, (shape, meaning) in KINDS.items()
+    )
+)
+
+
+def _values(source: Readable, shape: Sequence[str], texts: Sequence[str]) -> Iterator[str | bytes]:
+    """Parse the arguments of a kind of proof, by their names in `KINDS`. Raises Failure."""
+    for name, text in zip(shape, texts, strict=True):
+        if name == "EXCHANGE_ID" and len(text) < 64:
+            raise Failure(f"{text} is no whole id of an exchange", "Give all of its 64 digits.")
+        if name.endswith("_ID"):
+            yield _id(source, text, what="grant" if name == "GRANT_ID" else "record")
+        elif name == "PUBLISHER/DATASET":
+            yield from names_of(text)
+        else:
+            yield short_name(text)
+
+
+def _id(source: Readable, text: str, *, what: str) -> bytes:
+    """Complete an id from its beginning. Raises Failure unless exactly one thing has it.
+
+    A whole id is not searched for.
+    """
+    if not re.fullmatch(rf"[0-9a-fA-F]{{{SHORT_MIN},64}}", text):
+        raise Failure(
+            f"{text} is no id", f"Give its 64 hexadecimal digits, or {SHORT_MIN} or more of them."
+        )
+    found = [text] if len(text) == 64 else ids_of(source, text.lower(), what=what)
+    if len(found) != 1:
+        count = "more than one" if found else "no"
+        raise Failure(f"{count} {what} is meant by {text}", "Give the whole id.")
+    return bytes.fromhex(found[0])
+
+
+@click.command()
+@click.argument("file", type=ExistingFile)
+@GenesisOption
+@VotersOption
+@JsonOption
+def check(file: Path, genesis_path: Path, voters_path: Path | None, as_json: bool) -> None:
+    """Check the proof or evidence in FILE, offline, and say what it proves.
+
+    Exit 0 only if it proves something. A proof holds as of the height that it names. Evidence names
+    the departments that signed two contradicting statements.
+
+    \b
+    concordat audit check record.json --genesis genesis.json \\
+        --voters voters.json
+    """
+    self_test()
+    genesis = read_genesis(genesis_path)
+    try:
+        with file.open("rb") as opened:
+            data = opened.read(PROOF_BYTES_MAX + 1)
+        voters = None if voters_path is None else voters_path.read_bytes()
+        shown = check_file(data, genesis, voters)
+    except ProofRefused as error:
+        if not as_json:
+            raise Failure(f"{file} proves nothing: {error}", error.remedy) from None
+        emit_json({"file": str(file), "proved": False, "why": str(error), "remedy": error.remedy})
+        raise SystemExit(1) from None
+    if as_json:
+        emit_json(_as_json(file, shown))
+    elif isinstance(shown, Convicted):
+        show_convicted(shown)
+    else:
+        _show(file, shown)
+
+
+def check_file(
+    data: bytes, genesis: GenesisFile, voters: bytes | None = None
+) -> Proved | Convicted:
+    """Return what a proof or evidence file proves. Raises ProofRefused."""
+    if data.startswith(FIRST_LINE.encode()):
+        return check_tlog_proof(data, Trust(genesis, voters))
+    if data.startswith(EVIDENCE_START):
+        return check_evidence(data, genesis)
+    for start, what, remedy in _NO_PROOFS:
+        if data.startswith(start):
+            raise ProofRefused("file", f"it is {what} and no proof", remedy=remedy)
+    return check_proof(data, genesis, voters)
+
+
+_NO_PROOFS = (
+    (
+        b'{\n "format": "concordat/voters/1"',
+        "a voter chain",
+        "Give it with --voters, and the proof as FILE.",
+    ),
+    (
+        b'{\n  "concordat": "genesis',
+        "a genesis file",
+        "Give it with --genesis, and the proof as FILE.",
+    ),
+)
+"""Files that come with proofs and are mistaken for them: first bytes, name and advice."""
+
+
+def show_convicted(convicted: Convicted) -> None:
+    """Show the departments that an evidence file accuses."""
+    console.print(f"ledger      {convicted.ledger_id.hex()}", markup=False)
+    console.print(f"fingerprint {convicted.fingerprint}  (compare it by telephone)", markup=False)
+    console.print(f"\nnamed: {', '.join(convicted.departments) or 'nobody'}", markup=False)
+    if convicted.vouched:
+        words = f"named by the word of founders: {', '.join(convicted.vouched)}"
+        console.print(words, markup=False)
+    for entry in convicted.accused:
+        voter = "a voter" if entry.voter else "no voter"
+        console.print(f"\n{entry.department}, {voter}:", markup=False)
+        for sentence in entry.words:
+            console.print(f"  {sentence}", markup=False)
+
+
+def write_new(path: Path, data: bytes) -> None:
+    """Write a new file, whole or not at all. Raises Failure, also if it exists."""
+    made = False
+    try:
+        with path.open("xb") as file:
+            made = True
+            file.write(data)
+    except OSError as error:
+        if made:
+            path.unlink()
+        raise Failure(
+            f"cannot write {path}: {error.strerror}", "Check the path, and the space that is left."
+        ) from None
+
+
+def read_genesis(path: Path) -> GenesisFile:
+    """Read a genesis file. Raises Failure."""
+    try:
+        return parse_genesis_file(path.read_bytes())
+    except LedgerError as error:
+        raise Failure(f"{path}: {error}", error.remedy) from None
+
+
+def _show(file: Path, proved: Proved) -> None:
+    checkpoint = proved.checkpoint
+    count = f"{len(proved.signers)} of {proved.voters} voters"
+    lines = (
+        f"ledger      {proved.ledger_id.hex()}",
+        f"fingerprint {proved.fingerprint}  (compare it by telephone)",
+        f"as of       height {checkpoint.height}, {moment(proved.time_ms)}",
+        f"checkpoint  {checkpoint.tree_size} leaves, root {checkpoint.root.hex()}",
+        f"signed by   {', '.join(proved.signers)} ({count})",
+        "",
+        f"{file} proves:",
+        *(f"  {sentence}" for sentence in proved.words),
+        *_notes(proved),
+    )
+    for line in lines:
+        console.print(line, markup=False)
+
+
+def _notes(proved: Proved) -> list[str]:
+    """Return the sentences that a reader needs to understand the amounts in a proof."""
+    has_amounts = any(re.search(r"\d rows[,.]", sentence) for sentence in proved.words)
+    return [f"Rows, bytes and persons are upper bounds. {ROUNDING}"] if has_amounts else []
+
+
+def _as_json(file: Path, proved: Proved | Convicted) -> dict[str, Any]:
+    of = {
+        "file": str(file),
+        "proved": True,
+        "ledger_id": proved.ledger_id.hex(),
+        "fingerprint": proved.fingerprint,
+    }
+    if isinstance(proved, Convicted):
+        return {**of, "kind": "evidence", **proved.facts()}
+    checkpoint = proved.checkpoint
+    return {
+        **of,
+        "height": checkpoint.height,
+        "tree_size": checkpoint.tree_size,
+        "root": checkpoint.root.hex(),
+        "time_ms": proved.time_ms,
+        "signed_by": list(proved.signers),
+        "voters": proved.voters,
+        "kind": proved.kind,
+        "statement": list(proved.words),
+        "notes": _notes(proved),
+        "facts": proved.facts,
+    }

@@ -1,0 +1,274 @@
+"""`concordat audit verify`: proves a whole ledger from its bytes."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import asdict
+from pathlib import Path
+from typing import Any
+
+import click
+from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
+
+from audit.evidence.forks import Readable, UpTo
+from audit.sources.open import open_ledger
+from audit.sources.spill_store import ScratchFolder
+from audit.verify.resume import ProgressRefused, leaves_done
+from audit.verify.spill import Scratch
+from audit.verify.successor_ledger import certified_later, ledger_in
+from audit.verify.trusted_checkpoint import CheckpointMemory, MemoryDamaged, default_folder
+from audit.verify.verifier import STEPS, Audit, LedgerSource, Level, Report
+from audit.verify.workers import Cores, DaskCluster
+from cli.audit.open_ledger import opened
+from cli.audit.prove import GenesisOption, read_genesis
+from cli.client import target_options
+from cli.output import Failure, JsonOption, console, emit_json
+from ledger.checkpoints import Checkpoint
+from ledger.genesis import GenesisFile
+from ledger.signatures import self_test
+
+LEVELS = ("structure", "signatures", "full")
+
+
+@click.command()
+@click.argument("target")
+@GenesisOption
+@click.option(
+    "--level",
+    type=click.Choice(LEVELS),
+    default="full",
+    show_default=True,
+    help="structure: links, tree, certificates. signatures: also authors and attachments. full: "
+    "also contracts, each derived key and the Raft log; only this level remembers.",
+)
+@click.option(
+    "--memory",
+    type=click.Path(path_type=Path, file_okay=False),
+    default=None,
+    help="Folder of remembered checkpoints; default: the user's state folder. "
+    "[env: CONCORDAT_AUDIT_MEMORY]",
+)
+@click.option("--forget", is_flag=True, help="Neither use nor keep the remembered checkpoint.")
+@click.option(
+    "--dask",
+    metavar="ADDRESS",
+    default=None,
+    help="Verify on the Dask cluster whose scheduler is at tcp://HOST:PORT, not on this machine. "
+    "Needs `concordat-ledger[dask]` here and this release on the workers, which are trusted.",
+)
+@click.option(
+    "--resume",
+    type=click.Path(path_type=Path, file_okay=False),
+    default=None,
+    help="Folder that keeps how far the audit came, every 50,000 records, so that the same command "
+    "continues it. Progress that this auditor did not seal is refused. After a finished audit of a "
+    "data directory the next one begins anew, because the directory may have changed.",
+)
+@target_options
+@JsonOption
+def verify(
+    target: str,
+    genesis_path: Path,
+    level: Level,
+    memory: Path | None,
+    forget: bool,
+    dask: str | None,
+    resume: Path | None,
+    token: str | None,
+    as_json: bool,
+) -> None:
+    """Prove the ledger in TARGET: a stopped or copied data directory, or a live node's URL.
+
+    Exit 0 only if everything holds. The command remembers the last checkpoint of each ledger, and
+    refuses a ledger that does not continue it. If GENESIS founds a ledger that continues the one in
+    TARGET, the command lists the records that were certified here later.
+
+    \b
+    concordat audit verify https://node.example:8400 --genesis genesis.json \\
+        --token @auditor.token
+    """
+    self_test()
+    if resume is not None and level != "full":
+        raise Failure("only a full verification can be resumed", "Leave --level or --resume out.")
+    genesis = read_genesis(genesis_path)
+    kept = CheckpointMemory(memory or default_folder())
+    try:
+        secret = None if resume is None else kept.secret()
+        with ScratchFolder(resume) as scratch:
+            first = 0 if secret is None else max(0, leaves_done(scratch, secret) - 1)
+            with open_ledger(target, token, first=first) as source:
+                present = ledger_in(source, genesis)
+                report = _run(
+                    present,
+                    source,
+                    None if forget else kept.newest(genesis),
+                    level=level,
+                    dask=dask,
+                    scratch=scratch,
+                    secret=secret,
+                    quiet=as_json,
+                )
+                later = certified_later(source, genesis, report.certified)
+    except (MemoryDamaged, ProgressRefused) as error:
+        raise Failure(str(error), error.remedy) from None
+    if report.holds and report.certified is not None and level == "full" and not forget:
+        kept.remember(report.certified)
+    if as_json:
+        emit_json(_as_json(target, report) | {"certified_later": [asdict(each) for each in later]})
+    else:
+        _show(target, report, level)
+        if present is not genesis:
+            console.print(
+                f"\nAnother ledger continues this one. {len(later)} records were certified here "
+                "later, and are not in that one:",
+                markup=False,
+            )
+        for each in later:
+            console.print(
+                f"  block {each.height}  {each.department}  {each.kind}  {each.record_id}",
+                markup=False,
+            )
+    if not report.holds:
+        raise SystemExit(1)
+
+
+@contextmanager
+def certified(target: str, token: str | None, genesis: GenesisFile) -> Iterator[Readable]:
+    """Open a ledger, verify it in full, and provide it up to its newest certificate.
+
+    For commands that accuse somebody: a node can invent all blocks after that. Raises Failure.
+    """
+    with opened(target, token, genesis) as source:
+        present = ledger_in(source, genesis)
+        yield UpTo(source, newest_certified(genesis, source, target, present))
+
+
+def newest_certified(
+    genesis: GenesisFile, source: LedgerSource, target: str, present: GenesisFile | None = None
+) -> Checkpoint:
+    """Verify a ledger in full. Returns its newest certified checkpoint. Raises Failure.
+
+    present: the source's ledger, if it may be one that the genesis continues. Then the memory tells
+    whether the continuation was seen. Older copies of one ledger are fine.
+    """
+    self_test()
+    present, seen = present or genesis, None
+    if present is not genesis:
+        try:
+            seen = CheckpointMemory(default_folder()).newest(genesis)
+        except MemoryDamaged as error:
+            raise Failure(str(error), error.remedy) from None
+    if seen is not None and seen.ledger_id in {each.ledger_id for each in present.lineage}:
+        seen = None
+    with ScratchFolder() as scratch:
+        report = _run(present, source, seen, level="full", scratch=scratch, quiet=True)
+    if not report.holds or report.certified is None:
+        raise Failure(
+            f"{target} does not hold, or nothing is certified: an answer would prove nothing",
+            "Run `concordat audit verify` on it; it names what is wrong.",
+        )
+    return report.certified
+
+
+def _run(
+    genesis: GenesisFile,
+    source: LedgerSource,
+    remembered: Any,
+    *,
+    level: Level,
+    dask: str | None = None,
+    scratch: Scratch,
+    secret: bytes | None = None,
+    quiet: bool,
+) -> Report:
+    with (
+        Cores() if dask is None else DaskCluster(dask) as judge,
+        Progress(
+            SpinnerColumn(),
+            TextColumn("{task.description}"),
+            TimeElapsedColumn(),
+            console=console,
+            transient=True,
+            disable=quiet or not console.is_terminal,
+        ) as progress,
+    ):
+        task = progress.add_task("reading", total=None)
+
+        def advance(step: str, done: int) -> None:
+            progress.update(task, description=f"{step}: {done} leaves")
+
+        return Audit(
+            genesis,
+            source,
+            judge=judge,
+            level=level,
+            remembered=remembered,
+            scratch=scratch,
+            secret=secret,
+            progress=advance,
+        ).run()
+
+
+def _show(target: str, report: Report, level: Level) -> None:
+    console.print(f"ledger      {report.ledger_id.hex()}", markup=False)
+    console.print(f"fingerprint {report.fingerprint}  (compare it by telephone)", markup=False)
+    if report.resumed_height:
+        console.print(
+            f"resumed     after block {report.resumed_height}; earlier ones were not read again",
+            markup=False,
+        )
+    missing = "not in this source: a data directory has it"
+    if not report.holds:
+        missing = "not reached"
+    elif level != "full":
+        missing = "not checked at this level"
+    for number, name in enumerate(STEPS, start=1):
+        words = report.steps.get(name)
+        state = "ok  " if words is not None and report.holds else "    "
+        console.print(f"{number}  {name:13} {state}{words or missing}", markup=False)
+    for finding in report.findings:
+        explained = finding.explanation
+        console.print(f"\nFOUND {finding.code} at {finding.place}", markup=False)
+        console.print(f"  {finding.detail}\n  {explained.meaning}", markup=False)
+        console.print(f"  what to do: {explained.remedy}", markup=False)
+    if report.holds and report.certified is not None:
+        since = f" from block {report.resumed_height + 1} on" if report.resumed_height else ""
+        console.print(
+            f"\nholds{since}: height {report.height}, {report.records} records, certified to "
+            f"height {report.certified.height} by {', '.join(report.signers)}",
+            markup=False,
+        )
+    else:
+        count = len(report.findings)
+        words = f"{count} finding{'s' * (count != 1)}: {target} does not hold"
+        if [each.code for each in report.findings] == ["other-ledger"]:
+            words = f"nothing was verified: {target} needs the genesis of its own ledger"
+        console.print(f"\n{words}", markup=False)
+
+
+def _as_json(target: str, report: Report) -> dict[str, Any]:
+    certified = report.certified
+    return {
+        "target": target,
+        "holds": report.holds,
+        "ledger_id": report.ledger_id.hex(),
+        "fingerprint": report.fingerprint,
+        "height": report.height,
+        "tree_size": report.tree_size,
+        "root": report.root.hex(),
+        "records": report.records,
+        "time_ms": report.time_ms,
+        "resumed_height": report.resumed_height,
+        "certified_height": None if certified is None else certified.height,
+        "signed_by": list(report.signers),
+        "steps": report.steps,
+        "findings": [
+            {
+                "code": finding.code,
+                "place": finding.place,
+                "detail": finding.detail,
+                "meaning": finding.explanation.meaning,
+                "remedy": finding.explanation.remedy,
+            }
+            for finding in report.findings
+        ],
+    }

@@ -1,0 +1,1 @@
+"""`concordat consortium`: commands that found and govern a consortium."""

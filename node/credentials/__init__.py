@@ -1,0 +1,1 @@
+"""Private keys, API tokens, roles and TLS certificates of a node."""

@@ -1,0 +1,154 @@
+"""Routes of the ledger itself: records, blocks, and the raw bytes that auditors verify."""
+
+from typing import Annotated
+
+from fastapi import APIRouter, Path, Query, Request, Response
+
+from ledger import store_keys
+from ledger.blocks import block_hash, parse_any_leaf, parse_block_header
+from ledger.codec import encode
+from ledger.records import RecordLeaf, parse_leaf
+from ledger.store_keys import find_header, find_record, read_leaf
+from ledger.types import LeafIndex
+from node.http.authorization import App, Auditor, Reader, RecordPath, ServiceDep
+from node.http.media import BYTES_TYPE, answering, taking
+from node.http.pagination import (
+    Consistent,
+    CursorQuery,
+    LimitQuery,
+    check_reaches,
+    height_of_leaf,
+    page,
+    record_view,
+    snapshot_of,
+)
+from node.http.parameters import KindQuery, check_departments
+from node.http.problems import Problem
+from node.http.routes.tlog import certified
+from node.http.routing import StrictRoute
+from node.http.schemas.sharing import BlockView, Name, RecordPage, RecordView, Verdict, Written
+from node.http.submit import DryRunQuery, WaitQuery, take_record
+
+router = APIRouter(tags=["ledger"], route_class=StrictRoute)
+
+PAGE_BYTES_MAX = 8 * 1024 * 1024
+
+
+@router.post("/records", status_code=201, openapi_extra=taking(BYTES_TYPE))
+async def submit_record(
+    service: ServiceDep,
+    request: Request,
+    token: App,
+    wait: WaitQuery = "certified",
+    dry_run: DryRunQuery = False,
+) -> Written | Verdict:
+    """Submit one record that this department has signed, as bytes.
+
+    The node also takes other departments' ballots, proposals, and records that add or revoke a key.
+    """
+    return await take_record(service, await request.body(), token, wait=wait, dry_run=dry_run)
+
+
+@router.get("/records", dependencies=[Consistent])
+def list_records(
+    service: ServiceDep,
+    _: Auditor,
+    kind: KindQuery,
+    department: Annotated[Name | None, Query()] = None,
+    cursor: CursorQuery = None,
+    limit: LimitQuery = 100,
+) -> RecordPage:
+    """List records in the order of the ledger."""
+    with snapshot_of(service) as view:
+        check_departments(view, department)
+
+        def parse(key: bytes, leaf: bytes) -> RecordView | None:
+            if not isinstance(parse_any_leaf(leaf), RecordLeaf):
+                return None
+            header = parse_leaf(leaf).header
+            if kind not in (None, header.kind) or department not in (None, header.department):
+                return None
+            index = store_keys.read_number(key[1:])
+            height = height_of_leaf(view.reader, index)
+            return record_view(leaf, leaf_index=index, height=height, raw=None)
+
+        items, following = page(service, view, store_keys.LEAF, cursor, limit, parse)
+    return RecordPage(items=items, next=following)
+
+
+@router.get("/records/{record_id}", dependencies=[Consistent])
+def show_record(service: ServiceDep, _: Reader, record_id: RecordPath) -> RecordView:
+    """Get one record. `raw` holds its signed bytes."""
+    with snapshot_of(service) as view:
+        store = view.reader
+        place = find_record(store.get, bytes.fromhex(record_id))
+        if place is None:
+            check_reaches(service, view, 0)
+            raise Problem("not-found", f"there is no record {record_id}")
+        leaf = read_leaf(store.get, place.leaf_index)
+        attached = store.get(store_keys.attached_key(place.leaf_index))
+        return record_view(leaf, **place._asdict(), raw=encode((leaf, attached)))
+
+
+@router.get("/blocks/{height}", dependencies=[Consistent])
+def show_block(
+    service: ServiceDep, _: Reader, height: Annotated[int, Path(ge=1, lt=2**63)]
+) -> BlockView:
+    """Get the header of one block."""
+    store = service.node.store
+    index = find_header(store.get, height)
+    if index is None:
+        raise Problem("not-found", f"there is no block {height} yet")
+    leaf = read_leaf(store.get, index)
+    header = parse_block_header(leaf)
+    return BlockView(
+        height=header.height,
+        hash=block_hash(leaf).hex(),
+        previous_hash=header.previous_hash.hex(),
+        term=header.term,
+        time_ms=header.time_ms,
+        tree_size=header.tree_size,
+        tree_root=header.tree_root.hex(),
+        state_root=header.state_root.hex(),
+        record_count=header.record_count,
+    )
+
+
+@router.get("/checkpoint", **answering("text/plain"))
+def checkpoint(service: ServiceDep, _: Reader) -> Response:
+    """Get the newest certificate as a signed note (C2SP tlog-checkpoint, tlog-cosignature)."""
+    return Response(certified(service).to_note().to_bytes(), media_type="text/plain; charset=utf-8")
+
+
+@router.get("/ledger/entries", **answering(BYTES_TYPE))
+def raw_entries(
+    service: ServiceDep,
+    _: Auditor,
+    start: Annotated[int, Query(ge=0, lt=2**63)] = 0,
+    count: Annotated[int, Query(ge=1, le=10_000)] = 1_000,
+) -> Response:
+    """Get raw keys and values of the ledger from leaf `start` on, to verify it: MessagePack pairs.
+
+    Each leaf comes with its attachment. The first page (`start=0`) also has all certificates. The
+    header `Concordat-Next` names the next `start`.
+    """
+    with snapshot_of(service) as view:
+        pairs: list[tuple[bytes, bytes]] = []
+        size = 0
+        index = start
+        stop = store_keys.leaf_key(LeafIndex(start + count))
+        for key, leaf in view.reader.scan(store_keys.leaf_key(LeafIndex(start)), stop):
+            pairs.append((key, leaf))
+            attached_key = store_keys.attached_key(LeafIndex(index))
+            attached = view.reader.get(attached_key)
+            if attached is not None:
+                pairs.append((attached_key, attached))
+                size += len(attached)
+            index += 1
+            size += len(leaf)
+            if size > PAGE_BYTES_MAX:
+                break
+        if start == 0:
+            pairs += list(view.reader.scan(store_keys.CERTIFICATE, b"d"))
+    headers = {"Concordat-Next": str(index)}
+    return Response(encode(pairs), media_type=BYTES_TYPE, headers=headers)

@@ -1,1 +1,0 @@
-"""The operator's commands: set up a node, reload its settings, replace it, try it out."""

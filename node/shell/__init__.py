@@ -1,1 +1,0 @@
-"""The surroundings of the replica in production: event loop, threads, clocks, disk and logs."""

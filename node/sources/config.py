@@ -1,0 +1,253 @@
+"""The sources of a node's configuration: a table for each, with secrets in files of their own.
+
+    [sources.residents]
+    kind = "sql"                  # or "http", "csv", "parquet"
+    dataset = "residents"         # the dataset it feeds
+    url = "sqlite:///residents.db"
+    table = "residents"
+    columns = { id_number = "ID_NO" }
+
+Only nodes with a SQL source load SQLAlchemy, which takes an eighth of a node's start.
+"""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, fields
+from pathlib import Path
+from typing import Annotated, Any, Literal
+from urllib.parse import quote
+
+from msgspec import Meta
+
+from node.config import parse_table, parse_value
+from node.errors import ConfigInvalid
+from node.sources.base import Notations, Source, Sources
+from node.sources.files import FileSource
+from node.sources.http import HttpSource
+from node.sources.locale_formats import Notation
+from node.sources.pagination import Paging
+from node.system.files import read_secret
+
+DELIMITER_BYTES_MAX = 4
+"""Limit of a CSV file's delimiter, in bytes. DuckDB takes no more."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class SourceSettings:
+    """Settings common to all kinds of source."""
+
+    kind: Literal["sql", "http", "csv", "parquet"]
+    dataset: str
+    columns: dict[str, str] | None = None
+    decimal_sign: Literal[",", "."] | None = None
+    dates: Literal["year-first", "day-first", "month-first"] | None = None
+
+    @property
+    def notations(self) -> Notations:
+        """The configured number and date formats."""
+        numbers: Mapping[str | None, Notation] = {",": "comma", ".": "point"}
+        return Notations(numbers.get(self.decimal_sign), self.dates)
+
+
+@dataclass(frozen=True, kw_only=True)
+class SqlSettings(SourceSettings):
+    """Settings of a database table or view."""
+
+    url: str
+    table: str
+    schema: str | None = None
+    password_file: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class HttpSettings(SourceSettings):
+    """Settings of an HTTP API that returns rows as JSON."""
+
+    url: str
+    token_file: str | None = None
+    ca_file: str | None = None
+    filters: tuple[str, ...] = ()
+    rows: str | None = None
+    cursor: str | None = None
+    cursor_parameter: str | None = None
+    page_rows: Annotated[int, Meta(ge=0)] | None = None
+    total: str | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class ParquetSettings(SourceSettings):
+    """Settings of a Parquet file."""
+
+    path: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class CsvSettings(SourceSettings):
+    """Settings of a CSV file."""
+
+    path: str
+    delimiter: str | None = None
+    encoding: str = "utf-8"
+    skip_lines: Annotated[int, Meta(ge=0)] = 0
+
+
+_SCHEMAS: dict[str, type[SourceSettings]] = {
+    "sql": SqlSettings,
+    "http": HttpSettings,
+    "csv": CsvSettings,
+    "parquet": ParquetSettings,
+}
+
+
+def load_sources(tables: Mapping[str, Any], base: Path, *, file: Path | None = None) -> Sources:
+    """Create the sources that a configuration declares.
+
+    Args:
+        tables: The `[sources]` section, by source name.
+        base: Directory against which relative paths are resolved.
+        file: The configuration file, for error messages.
+
+    Raises:
+        ConfigInvalid: A setting is invalid, or two sources feed the same dataset.
+    """
+    found: dict[str, Source] = {}
+    try:
+        for name, table in tables.items():
+            settings = _parse_settings(f"sources.{name}", table)
+            if settings.dataset in found:
+                raise ConfigInvalid(
+                    f"sources.{name}: the dataset {settings.dataset} has a source already"
+                )
+            found[settings.dataset] = _create_source(name, settings, base)
+    except ConfigInvalid as error:
+        if file is None:
+            raise
+        raise ConfigInvalid(f"{file}: {error}", remedy=error.remedy) from None
+    return Sources(found)
+
+
+def _parse_settings(name: str, value: object) -> SourceSettings:
+    table = parse_value(name, value, dict)
+    kind = table.get("kind")
+    if isinstance(kind, str) and kind in _SCHEMAS:
+        return parse_table(name, table, _SCHEMAS[kind])
+    # Report the invalid, misspelled or missing `kind`, not the settings that depend on it.
+    specific = {entry.name for schema in _SCHEMAS.values() for entry in fields(schema)}
+    specific -= {entry.name for entry in fields(SourceSettings)}
+    return parse_table(name, {k: v for k, v in table.items() if k not in specific}, SourceSettings)
+
+
+def _create_source(name: str, settings: SourceSettings, base: Path) -> Source:
+    try:
+        if isinstance(settings, SqlSettings):
+            return _sql_source(name, settings, base)
+        if isinstance(settings, HttpSettings):
+            return _http_source(name, settings, base)
+        if isinstance(settings, CsvSettings):
+            return _csv_source(name, settings, base)
+        assert isinstance(settings, ParquetSettings)
+        return FileSource(
+            name,
+            path=base / settings.path,
+            form="parquet",
+            columns=settings.columns,
+            notations=settings.notations,
+        )
+    except (ValueError, LookupError) as error:
+        raise ConfigInvalid(f"sources.{name}: {error}") from None
+
+
+def _http_source(name: str, settings: HttpSettings, base: Path) -> Source:
+    try:
+        return HttpSource(
+            name,
+            url=settings.url,
+            token=_secret(name, settings.token_file, base),
+            ca_file=None if settings.ca_file is None else str(base / settings.ca_file),
+            columns=settings.columns,
+            paging=Paging(
+                settings.rows,
+                settings.cursor,
+                settings.cursor_parameter,
+                settings.page_rows,
+                settings.total,
+            ),
+            filters=settings.filters,
+            notations=settings.notations,
+        )
+    except OSError as error:
+        raise ConfigInvalid(
+            f"sources.{name}.ca_file = {settings.ca_file!r} cannot be used: {error.strerror}"
+        ) from None
+
+
+def _csv_source(name: str, settings: CsvSettings, base: Path) -> Source:
+    delimiter = settings.delimiter
+    if delimiter is not None and (
+        not 1 <= len(delimiter.encode()) <= DELIMITER_BYTES_MAX or set(delimiter) & set('"\r\n')
+    ):
+        raise ConfigInvalid(
+            f"sources.{name}.delimiter = {delimiter!r}: Expected 1 to {DELIMITER_BYTES_MAX} bytes "
+            "without quotation marks or line breaks"
+        )
+    "".encode(settings.encoding)  # raises LookupError for an unknown encoding
+    return FileSource(
+        name,
+        path=base / settings.path,
+        form="csv",
+        columns=settings.columns,
+        delimiter=delimiter,
+        encoding=settings.encoding,
+        skip_lines=settings.skip_lines,
+        notations=settings.notations,
+    )
+
+
+def _sql_source(name: str, settings: SqlSettings, base: Path) -> Source:
+    from sqlalchemy.exc import ArgumentError, NoSuchModuleError
+
+    from node.sources.sql import SqlSource
+
+    try:
+        return SqlSource(
+            name,
+            url=_placed(settings.url, base),
+            table=settings.table,
+            schema=settings.schema,
+            columns=settings.columns,
+            password=_secret(name, settings.password_file, base),
+            notations=settings.notations,
+        )
+    except (ArgumentError, NoSuchModuleError) as error:
+        raise ConfigInvalid(f"sources.{name}: {error}") from None
+    except ImportError as error:
+        raise ConfigInvalid(
+            f"sources.{name}: the database's driver is not installed: {error.name}",
+            remedy=f"Install it into the node's environment: pip install {error.name}",
+        ) from None
+
+
+def _placed(url: str, base: Path) -> str:
+    """Resolve the path of a SQLite file relative to the configuration."""
+    prefix = "sqlite:///"
+    if not url.startswith(prefix):
+        return url
+    return prefix + str(Path(quote(str(base))) / url.removeprefix(prefix))
+
+
+def _secret(name: str, file: str | None, base: Path) -> Callable[[], str] | None:
+    """Return the reader of a password or token, which may be renewed. Raises ConfigInvalid.
+
+    While the file cannot be used, the reader returns what it read last.
+    """
+    if file is None:
+        return None
+    last = read_secret(f"sources.{name}", base / file)
+
+    def renewed() -> str:
+        nonlocal last
+        with suppress(ConfigInvalid):
+            last = read_secret(f"sources.{name}", base / file)
+        return last
+
+    return renewed

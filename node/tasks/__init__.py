@@ -1,0 +1,1 @@
+"""Background tasks of a running node, and the components that serve each department."""

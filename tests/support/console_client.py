@@ -1,0 +1,37 @@
+"""People who open pages of a node in this process, without a browser."""
+
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import TypeAlias
+
+import httpx2
+
+from node.credentials.roles import Role
+from node.http.app import make_app
+from node.tasks.department import Service
+
+Visiting: TypeAlias = Callable[..., Awaitable[httpx2.Response]]
+"""Sends a form to an address, with its fields by name. Without any, it opens the page."""
+
+
+@asynccontextmanager
+async def visiting(service: Service, role: Role) -> AsyncIterator[Visiting]:
+    """Sign somebody in who has this role."""
+    secret = service.tokens.add(name="ann", role=role, expires_at_ms=2**50)
+    async with httpx2.AsyncClient(
+        transport=httpx2.ASGITransport(app=make_app(service)),
+        base_url="http://node",
+        headers={"Sec-Fetch-Site": "same-origin"},
+        follow_redirects=True,
+    ) as client:
+        page = await client.post("/console", data={"secret": secret})
+        csrf_token = re.search('name="csrf_token" value="([^"]+)"', page.text)
+        assert csrf_token is not None
+
+        async def visit(path: str, **fields: str) -> httpx2.Response:
+            if not fields:
+                return await client.get(path)
+            return await client.post(path, data={"csrf_token": csrf_token[1], **fields})
+
+        yield visit

@@ -1,0 +1,242 @@
+"""A real ledger on a real LevelDB, made by the production replica in this process."""
+
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+
+from contracts import exchanges, grants
+from contracts.catalogue import DatasetOffer, Description, Field
+from contracts.limits import Limits
+from ledger.attachments import items_root
+from ledger.codec import encode
+from ledger.records import Record
+from ledger.signatures import verify
+from ledger.vrf import VrfKey
+from node.replica.replica import Replica, ports
+from node.replica.settings import ReplicaSettings
+from node.runtime.signature_pool import check_all
+from node.storage.leveldb import LevelStore
+from support.factories import START_MS, Consortium
+
+
+@dataclass(slots=True)
+class _Clock:
+    time_ms: int = START_MS + 10_000
+
+    def now_ms(self) -> int:
+        return self.time_ms
+
+
+class _Keys:
+    def __init__(self, consortium: Consortium, department: str) -> None:
+        self._checkpoint = consortium.checkpoint_signer(department)
+        self._proposal = consortium.proposal_signer(department)
+
+    def sign_checkpoint(self, message: bytes) -> bytes:
+        return self._checkpoint.sign(message)
+
+    def sign_proposal(self, message: bytes) -> bytes:
+        return self._proposal.sign(message)
+
+    def seal(self, message: bytes) -> bytes:
+        return sha256(b"seal" + message).digest()
+
+
+class Recorder:
+    """A one-voter ledger that takes records. Close it to audit its folder."""
+
+    def __init__(
+        self,
+        folder: Path,
+        consortium: Consortium | None = None,
+        *,
+        settings: ReplicaSettings | None = None,
+        place: int = 0,
+    ) -> None:
+        """place: of the node's department in the consortium; only the first one's node votes."""
+        self.folder = folder
+        self._place = place
+        self.settings = settings or ReplicaSettings()
+        self.consortium = consortium or Consortium(("health", "housing"), voter_count=1)
+        self.clock = _Clock()
+        self.outcomes: dict[bytes, ports.Accepted | ports.Rejected] = {}
+        self._open()
+
+    def _open(self) -> None:
+        self.store = LevelStore(self.folder)
+        self.replica = Replica(
+            genesis=self.consortium.genesis_file,
+            node_id=self.consortium.node_ids[self._place],
+            store=self.store,
+            last_batch_number=self.store.batch_number,
+            clock=self.clock,
+            signer=_Keys(self.consortium, self.consortium.departments[self._place]),
+            check=verify,
+            random_ticks=lambda _: 0,
+            settings=self.settings,
+        )
+        self.tick(30)
+
+    def put(self, record: Record) -> ports.Accepted | ports.Rejected:
+        """Submit a record. Returns the outcome."""
+        taken = self.replica.submit(record)
+        self._carry_out()
+        if isinstance(taken, ports.Rejected):
+            return taken
+        return self.outcomes[taken]
+
+    def tick(self, count: int = 1) -> None:
+        """Let time pass for the replica."""
+        for _ in range(count):
+            self.replica.tick()
+            self._carry_out()
+
+    def catch_up(self, other: "Recorder") -> None:
+        """Copy another node's certified blocks, as a node does that has no leader."""
+        self.tick(60)
+        while (wanted := self.replica.blocks_wanted()) is not None:
+            blocks = other.replica.blocks_for(self.consortium.node_ids[self._place], wanted)
+            if blocks is None or not self.replica.fetched(blocks):
+                return
+            self._carry_out()
+            other.tick()
+
+    def reopen(self) -> None:
+        """Stop and start, so that LevelDB turns its log into tables."""
+        self.close()
+        self._open()
+
+    def close(self) -> None:
+        self.store.close()
+
+    def _carry_out(self) -> None:
+        while effects := self.replica.effects():
+            for effect in effects:
+                match effect:
+                    case ports.Persist():
+                        self.store.write(effect.batch)
+                        self.replica.persisted(effect.batch.number)
+                    case ports.Verify():
+                        results = check_all(effect.jobs)
+                        self.replica.verified(effect, results)
+                    case ports.Settled():
+                        self.outcomes[effect.record_id] = effect.outcome
+                    case _:
+                        pass
+
+
+RIGHT = (1, "dpv:ServiceProvision", "dpv:LegalObligation")
+"""Version, purpose and legal basis of the grants that `grant_request` requests."""
+
+
+def dataset(
+    consortium: Consortium, department: str, name: str, *, subject: str | None = None
+) -> Record:
+    """Make a record that publishes a dataset. subject: the field that names its data subjects."""
+    description = Description(
+        title=name,
+        description="for tests",
+        fields=(Field("id_number", "text", "who"), Field("name", "text", "name")),
+        subject_field=subject,
+    )
+    offer = DatasetOffer(name, "personal" if subject else "internal", "conditional", True)
+    return consortium.record(
+        department,
+        "dataset.publish",
+        offer,
+        document=encode(description),
+        created_ms=START_MS + 9_000,
+    )
+
+
+def grant_request(
+    consortium: Consortium, consumer: str, provider: str, name: str, nonce: bytes | None = None
+) -> Record:
+    """Make a request for both fields of a dataset."""
+    body = grants.GrantRequest(
+        provider=provider,
+        dataset=name,
+        fields=("id_number", "name"),
+        purpose=RIGHT[1],
+        description="a test",
+        legal_basis=RIGHT[2],
+        legal_reference="none",
+        valid_from_ms=START_MS,
+        valid_until_ms=START_MS + 86_400_000,
+        limits=Limits(),
+        onward=False,
+    )
+    return consortium.record(
+        consumer, "grant.request", body, created_ms=START_MS + 9_000, nonce=nonce
+    )
+
+
+TAG_KEY = VrfKey(bytes(32)).public_key
+"""Of the subject tags under grants on datasets with a subject."""
+
+
+def receipts(
+    consortium: Consortium, provider: str, grant_id: bytes, numbers: range, *, epoch: int = 0
+) -> Record:
+    """Make a batch of receipts under one grant. epoch: of its subject tags, 0 if it has none."""
+    items = tuple(
+        encode(
+            exchanges.Receipt(
+                exchange_id=number.to_bytes(32, "big"),
+                request=bytes(32),
+                response=bytes(32),
+                case=bytes(32),
+                rows=1,
+                size_bytes=10,
+                subjects=0,
+                subjects_root=bytes(32),
+            )
+        )
+        for number in numbers
+    )
+    line = exchanges.ReceiptLine(
+        grant_id,
+        *RIGHT,
+        len(items),
+        len(items),
+        10 * len(items),
+        items_root(items),
+        subjects_epoch=epoch,
+    )
+    return consortium.record(
+        provider,
+        "exchange.receipts",
+        exchanges.Receipts((line,)),
+        items=items,
+        created_ms=START_MS + 9_000,
+        nonce=numbers.start.to_bytes(16, "big"),
+    )
+
+
+def record_ledger(folder: Path) -> Consortium:
+    """Make a ledger with every derived kind of key, in tables and in a log, and close it."""
+    recorder = Recorder(folder)
+    consortium = recorder.consortium
+    for number in range(40):
+        recorder.put(dataset(consortium, "health", f"table-{number}"))
+    asked = grant_request(consortium, "housing", "health", "table-0")
+    recorder.put(asked)
+    recorder.put(
+        consortium.record(
+            "health",
+            "grant.approve",
+            grants.GrantApprove(asked.record_id),
+            created_ms=START_MS + 9_000,
+        )
+    )
+    recorder.reopen()
+    for start in range(0, 2_000, 20):
+        outcome = recorder.put(
+            receipts(consortium, "health", asked.record_id, range(start, start + 20))
+        )
+        assert isinstance(outcome, ports.Accepted), outcome
+    recorder.reopen()
+    for number in range(40, 60):
+        recorder.put(dataset(consortium, "housing", f"table-{number}"))
+    recorder.close()
+    return consortium

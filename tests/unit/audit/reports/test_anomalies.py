@@ -1,0 +1,237 @@
+"""`audit.reports.anomalies`: what stands out, and what does not."""
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from msgspec.structs import replace as replace_struct
+
+from audit.reports.anomalies import (
+    DENIED_MIN,
+    EARLIER_MIN,
+    HOUR_MS,
+    MISSING_MIN,
+    PEOPLE_MIN,
+    RATE_MIN,
+    RULES,
+    WEEK_HOURS,
+    WEEKS,
+    Alert,
+    Group,
+    NewField,
+    Watched,
+    alerts,
+    grouped,
+    new_fields,
+    unasked,
+)
+from audit.reports.usage_stats import GrantNames, Usage
+from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, Calendar, WorkingDays
+from contracts.grants import Act
+from contracts.inquiries import QuestionAsk, QuestionState
+
+LINE = GrantNames("ab" * 32, "housing", "registry", "registry/residents")
+DAYS = WorkingDays.of(DEFAULT_CALENDAR)
+NOW = 20_000 * 24 + 15
+"""The newest hour: 15:00 UTC on Friday, 4 October 2024."""
+
+NOW_MS = NOW * HOUR_MS + 60_000
+PAST_MS = NOW_MS - 60 * DAY_MS
+
+
+def used(exchanges: int, **more: int) -> Usage:
+    """Counts of an hour whose exchanges were all confirmed."""
+    return Usage(exchanges=exchanges, **{"settled": exchanges, **more})
+
+
+def weekly(hour: int, *counts: int) -> dict[int, Usage]:
+    """Exchanges of one hour: today, and in the weeks before, the last one first."""
+    return {hour - week * WEEK_HOURS: used(count) for week, count in enumerate(counts)}
+
+
+def found(watched: Watched, days: WorkingDays = DAYS) -> list[Alert]:
+    return list(alerts([watched], NOW // 24, now_ms=NOW_MS, days=days))
+
+
+def grant(hours: dict[int, Usage], **more: Any) -> Watched:
+    """A grant that has been in use for long, with the hours of today and of past weeks."""
+    day = {hour: counts for hour, counts in hours.items() if hour // 24 == NOW // 24}
+    past = {hour: counts.exchanges for hour, counts in hours.items() if hour not in day}
+    return Watched(LINE, day, past, **{"first_ms": PAST_MS, **more})
+
+
+def topics(hours: dict[int, Usage], **more: Any) -> list[str]:
+    return [each.topic for each in found(grant(hours, **more))]
+
+
+def test_an_hour_far_above_the_same_hour_of_past_weeks_stands_out() -> None:
+    (alert,) = found(grant(weekly(NOW - 2, 600, 40, 80, 120, 7)))
+    since_ms = (NOW - 2) * HOUR_MS
+    assert alert == Alert("rate", LINE, since_ms, 600, usual=120)
+    assert alert.explains == "housing"
+
+
+@pytest.mark.parametrize(
+    "hours",
+    [
+        weekly(NOW, 599, 40, 80, 120, 7),
+        weekly(NOW, RATE_MIN - 1, 1, 1, 1, 1),
+        weekly(NOW, 600) | weekly(NOW - 1, 0, 0, 150),  # a job that started an hour later
+        weekly(NOW, 600) | weekly(NOW + 1, 0, 150),
+    ],
+    ids=["not-far-above", "few", "an-hour-earlier", "an-hour-later"],
+)
+def test_a_usual_hour_does_not(hours: dict[int, Usage]) -> None:
+    assert topics(hours) == []
+
+
+def test_a_new_grant_has_no_past_to_differ_from() -> None:
+    at_night = weekly(NOW - 12, 600)
+    assert topics(at_night) == ["office-hours", "rate"]
+    assert topics(at_night, first_ms=NOW_MS - 6 * DAY_MS) == []
+    assert topics(at_night, first_ms=None) == []
+
+
+def test_reads_outside_office_hours_stand_out_where_they_are_rare() -> None:
+    night = NOW - 12
+    (alert,) = found(grant(weekly(night, 1)))
+    assert alert == Alert("office-hours", LINE, night * HOUR_MS, 1, last_ms=night * HOUR_MS)
+    assert topics(weekly(night, 4, 0, 1)) == []
+    assert topics(weekly(night, 5, 0, 1)) == ["office-hours"]
+    assert topics(weekly(NOW, 4)) == [], "at three in the afternoon of a working day"
+
+
+def test_a_holiday_of_the_calendar_is_outside_office_hours() -> None:
+    holiday = WorkingDays.of(Calendar("2024", "+00:00", (6, 7), ("2024-10-04",), ()))
+    assert holiday.is_working(NOW // 24) is False
+    (alert,) = found(grant(weekly(NOW, 4)), holiday)
+    assert alert.topic == "office-hours"
+
+
+def test_local_hours_count() -> None:
+    """Three in the afternoon in UTC is eleven at night in Shenzhen."""
+    shenzhen = WorkingDays.of(Calendar("Shenzhen", "+08:00", (6, 7), (), ()))
+    (alert,) = found(grant(weekly(NOW + 8, 1)), shenzhen)
+    assert (alert.topic, alert.since_ms) == ("office-hours", NOW * HOUR_MS)
+
+
+def test_a_field_that_many_exchanges_did_without_stands_out() -> None:
+    new = NewField("income", NOW_MS - 5, EARLIER_MIN)
+    also = NewField("children", NOW_MS - 3, EARLIER_MIN + 9)
+    hours = weekly(NOW, 1)
+    (alert,) = found(grant(hours, fields=(new, also)))
+    assert alert == Alert(
+        "new-field", LINE, NOW_MS - 3, 2, EARLIER_MIN, fields=("income", "children")
+    )
+    assert topics(hours, fields=(new._replace(earlier=EARLIER_MIN - 1),)) == []
+    assert topics(hours, fields=(new._replace(time_ms=NOW_MS - DAY_MS),)) == [], "yesterday"
+
+
+def test_exchanges_under_other_grants_show_what_a_department_asks_for() -> None:
+    first = {"name": (5, 0), "income": (9, 3)}
+    assert new_fields(first, []) == (NewField("name", 5, 0), NewField("income", 9, 3))
+    others = [({"name"}, 40), ({"name", "born"}, 2)]
+    assert new_fields(first, others) == (NewField("name", 5, 0), NewField("income", 9, 45))
+
+
+def test_a_case_about_far_more_people_than_before_stands_out() -> None:
+    hours = {NOW: used(3, people=504, people_most=500)}
+    before = Usage(exchanges=900, people=1_000, people_most=20)
+    (alert,) = found(grant(hours, before=before))
+    assert alert == Alert("people", LINE, NOW * HOUR_MS, 500, usual=20)
+    assert topics(hours, before=replace(before, people_most=200)) == [], "registers are compared"
+    assert topics(hours, before=replace(before, exchanges=EARLIER_MIN - 1)) == []
+    few = {NOW: used(3, people=12, people_most=PEOPLE_MIN - 1)}
+    assert topics(few, before=replace(before, people_most=1)) == []
+
+
+def test_many_refused_requests_stand_out_and_failures_of_a_source_do_not() -> None:
+    (alert,) = found(grant({NOW - 1: used(40, denied=DENIED_MIN)}))
+    assert alert == Alert("denials", LINE, (NOW - 1) * HOUR_MS, DENIED_MIN, usual=5, of=50)
+    assert topics({NOW: used(41, denied=DENIED_MIN)}) == []
+    assert topics({NOW: used(0, denied=DENIED_MIN - 1)}) == []
+    assert topics({NOW: used(0, failed=500)}) == []
+
+
+def test_the_provider_explains_requests_without_a_grant() -> None:
+    nobody = GrantNames("", "", "registry", "")
+    (alert,) = found(Watched(nobody, {NOW: Usage(denied=DENIED_MIN)}))
+    assert alert.explains == "registry"
+
+
+def test_answers_that_nobody_confirmed_stand_out_after_an_hour() -> None:
+    given = Usage(exchanges=20 * MISSING_MIN, settled=19 * MISSING_MIN)
+    (alert,) = found(grant({NOW - 2: given}, first_ms=None))
+    assert alert == Alert(
+        "unconfirmed", LINE, (NOW - 2) * HOUR_MS, MISSING_MIN, 20, 20 * MISSING_MIN
+    )
+    one_less = replace(given, settled=given.settled + 1)
+    more = replace(given, exchanges=40 * MISSING_MIN, settled=39 * MISSING_MIN)
+    for hours in ({NOW: given}, {NOW - 1: given}, {NOW - 2: one_less}, {NOW - 2: more}):
+        assert topics(hours, first_ms=None) == []
+    young = grant({NOW: given}, first_ms=None)
+    (late,) = alerts([young], NOW // 24, now_ms=NOW_MS + DAY_MS, days=DAYS)
+    assert late.topic == "unconfirmed"
+
+
+def test_a_question_is_about_what_began_before_it() -> None:
+    alert = Alert("rate", LINE, NOW_MS, 600)
+    question = asked_by("audit")
+    assert settles(alert, question)
+    for other in (
+        alert._replace(since_ms=NOW_MS + 6),  # it happened again
+        alert._replace(last_ms=NOW_MS + 6),  # it went on
+        alert._replace(topic="people"),
+        alert._replace(line=LINE._replace(grant_id="cd" * 32)),
+    ):
+        assert not settles(other, question)
+
+
+def test_one_question_without_a_grant_is_about_all_that_a_department_can_explain() -> None:
+    alert = Alert("rate", LINE, NOW_MS, 600)
+    known = asked_by("audit")
+    general = replace_struct(known, asked=replace_struct(known.asked, grant_id=None))
+    other = alert._replace(line=LINE._replace(grant_id="cd" * 32))
+    assert settles(alert, general)
+    assert settles(other._replace(topic="people"), general)
+    health = alert._replace(line=LINE._replace(consumer="health"))
+    for unsettled in (health, alert._replace(since_ms=NOW_MS + 6)):
+        assert not settles(unsettled, general)
+
+
+def test_what_one_question_can_settle_is_together_and_the_largest_is_first() -> None:
+    small = Alert("rate", LINE, NOW_MS, 60)
+    large = small._replace(number=900, line=LINE._replace(grant_id="cd" * 32))
+    before = small._replace(number=5_000, since_ms=NOW_MS - DAY_MS)
+    people = small._replace(topic="people", number=30)
+    other = small._replace(line=LINE._replace(consumer="health"), number=100)
+    assert grouped([small, before, other, people, large], DAYS) == [
+        Group((large, people), (small,), 2),
+        Group((other,), (), 1),
+    ]
+
+
+def asked_by(department: str, asked: str = "housing") -> QuestionState:
+    """A question about an alert of `LINE`."""
+    body = QuestionAsk(asked, "rate", bytes.fromhex(LINE.grant_id), NOW_MS, "Why?")
+    return QuestionState(bytes(32), body, Act(7, NOW_MS + 5, department, "auditor"), None)
+
+
+def test_nobody_takes_an_alert_from_others_by_asking_itself_or_a_friend() -> None:
+    alert = Alert("rate", LINE, NOW_MS, 600)
+    settled = {
+        by for by in ("housing", "friend", "registry", "audit") if settles(alert, asked_by(by))
+    }
+    assert settled == {"registry", "audit"}
+    nobody = alert._replace(line=LINE._replace(consumer=""))  # the registry has to explain it
+    assert not settles(nobody, asked_by("registry", "registry"))
+
+
+def settles(alert: Alert, question: QuestionState) -> bool:
+    return not unasked([alert], [question], own="audit")
+
+
+def test_every_rule_says_when_and_why() -> None:
+    assert WEEKS == 4
+    for rule in RULES.values():
+        assert rule.says.endswith(".") and rule.why.endswith(".")

@@ -1,0 +1,224 @@
+"""Cedar policies: what they say about a request, and that an auditor decides the same again."""
+
+from concurrent.futures import ThreadPoolExecutor
+from hashlib import sha256
+
+import msgspec
+import pytest
+from support.factories import START_MS, Consortium
+from support.forged_ledgers import Branch
+from support.leveldb_ledger import dataset, grant_request
+
+import contracts.policies as forms
+from audit.cedar import ENGINE, PolicyResult, decide, faults
+from audit.reports.policy_replay import automatic_decisions
+from contracts.catalogue import Dataset, DatasetOffer
+from contracts.grants import GrantRequest
+from contracts.limits import Limits
+from contracts.registry import CONTRACTS
+from ledger import store_keys
+from ledger.records import Record
+
+POLICY = """
+@id("small")
+permit(principal == Department::"housing", action == Action::"read", resource)
+when {
+  context.rows_max > 0 && context.rows_max <= 100 && context.purpose == "dpv:ServiceProvision"
+};
+
+@id("never-onward")
+forbid(principal, action, resource) when { context.onward };
+
+@id("sensitive-needs-names")
+forbid(principal, action, resource)
+when { resource.classification == "sensitive" && !context.subjects_named };
+"""
+
+OFFERED = Dataset(
+    publisher="health",
+    offer=DatasetOffer("births", "personal", "conditional", True),
+    title="Births",
+    fields=(("born", "date"),),
+    subject_field=None,
+    document=bytes(32),
+    version=1,
+    status="offered",
+    changed_height=1,
+    derivations=0,
+)
+
+REQUEST = GrantRequest(
+    provider="health",
+    dataset="births",
+    fields=("born",),
+    purpose="dpv:ServiceProvision",
+    description="",
+    legal_basis="dpv:LegalObligation",
+    legal_reference="",
+    valid_from_ms=0,
+    valid_until_ms=86_400_000,
+    limits=Limits(rows_max=50),
+    onward=False,
+)
+
+SENSITIVE = msgspec.structs.replace(
+    OFFERED, offer=DatasetOffer("births", "sensitive", "conditional", True)
+)
+
+
+@pytest.mark.parametrize(
+    ("changes", "consumer", "offered", "said"),
+    [
+        ({}, "housing", OFFERED, PolicyResult("permit", ("small",))),
+        ({}, "tourism", OFFERED, PolicyResult("steward")),
+        ({"purpose": "dpv:PublicBenefit"}, "housing", OFFERED, PolicyResult("steward")),
+        ({"limits": Limits()}, "housing", OFFERED, PolicyResult("steward")),
+        ({"limits": Limits(rows_max=101)}, "housing", OFFERED, PolicyResult("steward")),
+        ({"onward": True}, "housing", OFFERED, PolicyResult("forbid", ("never-onward",))),
+        (
+            {"disclosure": "deferred", "deferred_until_ms": 1},
+            "housing",
+            OFFERED,
+            PolicyResult("steward"),
+        ),
+        (
+            {"onward": True},
+            "tourism",
+            SENSITIVE,
+            PolicyResult("forbid", ("never-onward", "sensitive-needs-names")),
+        ),
+        (
+            {"limits": Limits(rows_max=9, subjects_named=True)},
+            "housing",
+            SENSITIVE,
+            PolicyResult("permit", ("small",)),
+        ),
+    ],
+)
+def test_a_policy_permits_forbids_or_leaves_it_to_a_steward(
+    changes: dict, consumer: str, offered: Dataset, said: PolicyResult
+) -> None:
+    request = msgspec.structs.replace(REQUEST, **changes)
+    assert decide(POLICY, consumer=consumer, request=request, offered=offered) == said
+
+
+def test_threads_share_a_policy_that_was_parsed_once() -> None:
+    with ThreadPoolExecutor(4) as threads:
+        said = threads.map(
+            lambda _: decide(POLICY, consumer="housing", request=REQUEST, offered=OFFERED),
+            range(200),
+        )
+    assert set(said) == {PolicyResult("permit", ("small",))}
+
+
+def test_a_policy_is_checked_against_the_schema_and_the_fault_has_its_place() -> None:
+    assert faults(POLICY) == []
+    assert faults(POLICY + "// and nothing else; yet") == []
+    [fault] = faults(POLICY.replace("context.purpose", "context.purpos"))
+    assert "purpos" in fault and fault.startswith("line 5: for policy `policy0`")
+    [fault] = faults(POLICY.replace("context.onward", "context.onwards"))
+    assert fault.startswith("line 9: ")
+    [fault] = faults(POLICY + "\npermit(principal,\n  action")
+    assert fault == "line 16: unexpected end of input"
+    [fault] = faults(POLICY.replace("forbid(principal", "forbidd(principal", 1))
+    assert fault == "the policy from line 8 on: invalid policy effect: forbidd"
+    [fault] = faults('@id("; // no end") permit(principal, action, resource)\nwhen { true ] };')
+    assert fault == "line 2: unexpected token `]`"
+    assert faults('permit(principal == City::"x", action, resource);')
+    assert faults(" " * 70_000)
+
+
+@pytest.mark.parametrize(
+    ("condition", "fault"),
+    [
+        ("(" * 5_000 + "true" + ")" * 5_000, "line 2: more than 64 brackets"),
+        ("// \r" + "(" * 5_000 + "true" + ")" * 5_000, "line 2: more than 64 brackets"),
+        (")" * 5_000 + "(" * 5_000, "line 2: more than 64 brackets"),
+        (
+            "(if " * 30 + "principal" + " is Department in principal then principal else 1)" * 30,
+            "line 2: the operand before `is` must not use",
+        ),
+        ("(context has a).then has b", "line 2: the operand before `has` must not use"),
+        ("{a: context has a}.a has b", "line 2: the operand before `has` must not use"),
+        ("[" + "context.a," * 2_000 + "1].isEmpty()", "a policy has at most 8000 words and signs"),
+        ("[" * 65 + "1" + "]" * 65 + " == 1", "line 2: more than 64 brackets"),
+        ("context has a" + ".a" * 20_000, "more than 8 names in a row: .a.a"),
+        ('"\\"' * 1_500, "invalid token"),
+        ('"\\"' * 15_000, "a policy has at most 8000 words and signs"),
+    ],
+)
+def test_a_policy_that_would_end_the_engine_is_refused_and_decides_nothing(
+    condition: str, fault: str
+) -> None:
+    text = "permit(principal, action, resource)\nwhen {" + condition + "};"
+    assert fault in faults(text)[0]
+    assert decide(text, consumer="housing", request=REQUEST, offered=OFFERED) == PolicyResult(
+        "steward"
+    )
+
+
+def test_is_and_has_may_stand_side_by_side() -> None:
+    both = "(context has days) && (principal is Department || resource has sharing)"
+    one = f"permit(principal is Department, action, resource is Dataset) when {{ {both} }};"
+    assert faults(one + one) == []
+
+
+def test_brackets_and_dots_in_strings_and_comments_count_for_nothing() -> None:
+    text = f'permit(principal, action, resource) when {{ context.purpose != "{"(.a" * 999}" }};'
+    assert faults(text + " // " + "{.a" * 999) == []
+    assert (
+        faults("permit(principal, action, resource) when {" + "(" * 62 + "true" + ")" * 62 + "};")
+        == []
+    )
+
+
+def test_a_damaged_policy_decides_nothing() -> None:
+    said = decide("permit(", consumer="housing", request=REQUEST, offered=OFFERED)
+    assert said == PolicyResult("steward")
+
+
+class Decided:
+    """A ledger with a policy and decisions that cite it, right and wrong."""
+
+    def __init__(self) -> None:
+        self.consortium = Consortium(("health", "housing"), voter_count=1)
+        self.branch = Branch(self.consortium)
+        self.branch.block(dataset(self.consortium, "health", "births"))
+        body = forms.PolicyPublish("births")
+        self.branch.block(self.record("health", "policy.publish", body, document=POLICY.encode()))
+
+    def record(self, by: str, kind: str, body: object, **more: object) -> Record:
+        return self.consortium.record(by, kind, body, created_ms=START_MS + 9_000, **more)
+
+    def asked(self, number: int, **changes: object) -> bytes:
+        form = CONTRACTS["grant.request"].body
+        plain = grant_request(self.consortium, "housing", "health", "births")
+        request: GrantRequest = form.decode(bytes(plain.header.body))
+        limits = Limits(rows_max=50)
+        changed = msgspec.structs.replace(
+            request, **({"limits": limits, "description": f"number {number}"} | changes)
+        )
+        record = self.record("housing", "grant.request", changed)
+        self.branch.block(record)
+        return record.record_id
+
+    def permit(self, grant_id: bytes, *policies: str) -> None:
+        citation = forms.Citation(sha256(POLICY.encode()).digest(), ENGINE, policies)
+        self.branch.block(
+            self.record("health", "grant.permit", forms.GrantPermit(grant_id, 1, citation))
+        )
+
+
+def test_an_approval_that_its_policy_does_not_support_is_found() -> None:
+    ledger = Decided()
+    right, wrong, elsewhere = ledger.asked(1), ledger.asked(2, onward=True), ledger.asked(3)
+    ledger.permit(right, "small")
+    ledger.permit(wrong, "small")
+    ledger.permit(elsewhere, "another")
+    for key in [key for key in ledger.branch.values if key[:1] == store_keys.DOCUMENT]:
+        del ledger.branch.values[key]  # a running node shows leaves and what is attached, no index
+    found = automatic_decisions(ledger.branch, ledger.consortium.genesis_file)
+    assert [each.supported for each in found] == [True, False, False]
+    assert found[1].found == PolicyResult("forbid", ("never-onward",))
+    assert {each.engine for each in found} == {ENGINE}
+    assert [each.grant_id for each in found] == [right, wrong, elsewhere]

@@ -1,0 +1,352 @@
+"""`audit.reports.tables` and `audit.reports.queries`: what auditors ask, answered from the ledger
+alone.
+"""
+
+import json
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import duckdb
+import msgspec
+import pytest
+from attacks.world import World, make_world
+from click.testing import CliRunner
+from support.forged_ledgers import write_store
+from support.leveldb_ledger import grant_request
+from support.sample_ledger import Network, make_network
+from vectors.proof_files import golden_branch, left_out_proof
+
+from audit.ledger_reader import blocks
+from audit.proofs.check import check_proof
+from audit.reports import tables as making
+from audit.reports.queries import ALWAYS, QUESTIONS, Database, Unanswerable
+from audit.reports.tables import SCHEMA, Tables, make_tables
+from audit.sources.directory import DirectorySource
+from audit.verify.verifier import Audit
+from cli.main import main
+from contracts.calendars import DAY_MS
+from contracts.exchanges import Denial, Denials, Line
+from contracts.grants import GrantAmend, GrantApprove, GrantRequest
+from contracts.limits import Limits
+from contracts.registry import CONTRACTS
+from ledger.attachments import items_root
+from ledger.codec import encode
+from ledger.errors import Malformed
+from ledger.store_keys import attached_key
+from ledger.types import LeafIndex
+
+
+@pytest.fixture(scope="module")
+def world() -> World:
+    return make_world()
+
+
+@pytest.fixture(scope="module")
+def tables(world: World) -> Tables:
+    return make_tables(world.branch, world.branch.genesis)
+
+
+PERIOD = {"from_ms": ALWAYS[0], "to_ms": ALWAYS[1]}
+
+
+def answers(tables: Tables, name: str, **parameters: str | int) -> list[dict[str, object]]:
+    asked = QUESTIONS[name]
+    with Database(tables) as database:
+        answer = database.ask(asked.sql, (PERIOD if asked.period else {}) | parameters)
+    return [dict(zip(answer.columns, row, strict=True)) for row in answer.rows]
+
+
+def test_tables_say_what_the_ledger_says(world: World, tables: Tables) -> None:
+    assert (tables.height, tables.root) == (
+        world.branch.checkpoint.height,
+        world.branch.checkpoint.root,
+    )
+    counts = {name: len(rows) for name, rows in tables.rows.items()}
+    assert (counts["grants"], counts["receipts"], counts["datasets"]) == (3, 10, 2)
+    assert (counts["departments"], counts["grant_versions"], counts["receipt_lines"]) == (5, 3, 1)
+    assert all(len(row) == len(SCHEMA[name]) for name, rows in tables.rows.items() for row in rows)
+
+
+def test_each_question_is_answered(world: World, tables: Tables) -> None:
+    (reader,) = answers(tables, "readers", dataset="health/vaccinations")
+    assert (reader["consumer"], reader["exchanges"], reader["rows"]) == ("housing", 10, 10)
+    (reader,) = answers(tables, "field-readers", dataset="health/vaccinations", field="name")
+    assert reader["grant_id"] == world.used.hex()
+    assert answers(tables, "field-readers", dataset="health/vaccinations", field="nam") == []
+    kinds = [row["kind"] for row in answers(tables, "timeline", grant=world.used.hex())]
+    assert kinds == [
+        "grant.request",
+        "grant.approve",
+        "exchange.receipts",
+        "exchange.acknowledgements",
+    ]
+    exchanges = answers(tables, "exchanges", grant=world.used.hex())
+    assert [row["ended"] for row in exchanges] == ["complete"] * 10
+    done = answers(tables, "activity", department="housing")
+    assert [row["kind"] for row in done] == [
+        "dataset.publish",
+        "grant.request",
+        "exchange.acknowledgements",
+    ]
+    assert len(answers(tables, "official", actor="tester")) == len(tables.rows["records"])
+    assert [row["grant_id"] for row in answers(tables, "unused")] == [world.limited.hex()]
+    assert answers(tables, "over-used") == answers(tables, "emergencies") == []
+    assert answers(tables, "membership") == answers(tables, "refused") == []
+    assert len(answers(tables, "expiring", days="2")) == 2
+    assert answers(tables, "expiring", days="0") == []
+
+
+def test_a_grants_use_is_compared_with_the_limits_of_the_version_in_force() -> None:
+    network = Network()
+    network.publish("health/patients", "id_number ward")
+    asked = network.request("health/patients", "ward")
+
+    def limited(**limits: int) -> GrantRequest:
+        return msgspec.structs.replace(asked, limits=Limits(**limits))
+
+    def over_used() -> list[tuple[object, ...]]:
+        found = answers(make_tables(network.branch, network.branch.genesis), "over-used")
+        return [tuple(row.values())[3:] for row in found]
+
+    grant_id = network.grants["it"] = network.send(
+        "housing", "grant.request", limited(exchanges_max=10)
+    )
+    network.key("it", "health")
+    network.send("health", "grant.approve", GrantApprove(grant_id))
+    network.read("it", "health", 9)
+    assert over_used() == [(9, 10, 18, 0, 180, 0)]
+    again = GrantAmend(grant_id, limited(exchanges_max=10, size_bytes_max=10_000))
+    network.send("housing", "grant.amend", again)
+    network.send("health", "grant.approve", GrantApprove(grant_id, 2))
+    assert over_used() == []
+    last = GrantAmend(grant_id, limited(size_bytes_max=10_000))
+    network.send("housing", "grant.amend", last)
+    network.send("health", "grant.approve", GrantApprove(grant_id, 3))
+    network.read("it", "health", 400, version=3)
+    assert over_used() == [(400, 0, 800, 0, 8_000, 10_000)]
+
+
+def test_deferred_grants_and_indexes_of_uses_are_listed() -> None:
+    branch, *_ = golden_branch()
+    left_out_proof(branch)
+    [index] = answers(make_tables(branch, branch.genesis), "indexes")
+    assert (index["provider"], index["unopened"], index["confirmed"]) == ("health", 1, "")
+    asked = grant_request(branch.consortium, "housing", "health", "patients")
+    body = CONTRACTS["grant.request"].body.decode(bytes(asked.header.body))
+    now_ms = branch.replay.tip.time_ms
+    deferred = {"disclosure": "deferred", "deferred_until_ms": now_ms + 1_000}
+    body = msgspec.structs.replace(body, **deferred)
+    request = branch.consortium.record("housing", "grant.request", body, created_ms=now_ms)
+    branch.block(request, time_ms=now_ms)
+    [grant] = answers(make_tables(branch, branch.genesis), "deferred")
+    assert (grant["grant_id"], grant["is_deferred"]) == (request.record_id.hex(), True)
+    assert grant["disclosed_from_ms"] == now_ms + 1_000
+
+
+def test_rows_that_are_kept_elsewhere_are_the_same(
+    world: World, tables: Tables, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(making, "ROWS_HELD_MAX", 2)
+    with Database(path=tmp_path / "tables.duckdb") as stored, Database(tables) as held:
+        left = make_tables(world.branch, world.branch.genesis, keep=stored.add)
+        assert left.held() == 0 and left.root == tables.root
+        for name in SCHEMA:
+            everything = f"SELECT * FROM {name} ORDER BY ALL"
+            assert stored.ask(everything) == held.ask(everything)
+    few = make_tables(world.branch, world.branch.genesis, exchanges=False)
+    assert few.rows["receipts"] == [] and few.rows["receipt_lines"] == tables.rows["receipt_lines"]
+
+
+def test_what_no_table_has_is_said_in_words(tables: Tables) -> None:
+    with Database(tables) as database, pytest.raises(Unanswerable, match="nothing"):
+        database.ask("SELECT nothing FROM records")
+
+
+def test_a_query_may_speak_of_times_which_are_in_utc(tables: Tables) -> None:
+    with Database(tables) as database:
+        [[at, zone]] = database.ask("SELECT to_timestamp(1700000000), now()").rows
+    assert at == datetime(2023, 11, 14, 22, 13, 20, tzinfo=UTC)
+    assert zone.utcoffset() == timedelta(0)
+
+
+def test_a_ledger_that_does_not_follow_makes_no_tables(world: World) -> None:
+    broken = world.branch.copy()
+    key = max(key for key in broken.values if key[:1] == b"l")
+    broken.values[key] = b"\xc1"
+    with pytest.raises(Malformed, match="cannot be read"):
+        make_tables(broken, broken.genesis)
+
+
+def test_a_period_holds_what_happened_in_it_and_nothing_else(tables: Tables) -> None:
+    every = answers(tables, "activity", department="health")
+    times = [int(str(row["time_ms"])) for row in every]
+    middle = times[len(times) // 2]
+    before = answers(tables, "activity", department="health", to_ms=middle)
+    after = answers(tables, "activity", department="health", from_ms=middle)
+    assert before + after == every and before and after
+    reading = {"dataset": "health/vaccinations"}
+    (reader,) = answers(tables, "readers", **reading)
+    at = int(str(reader["first_ms"]))
+    assert answers(tables, "readers", **reading, to_ms=at) == []
+    assert answers(tables, "readers", **reading, from_ms=at, to_ms=at + 1) == [reader]
+    assert [name for name, asked in QUESTIONS.items() if not asked.period] == [
+        "unused",
+        "over-used",
+        "expiring",
+        "deferred",
+        "indexes",
+    ]
+
+
+def test_readers_of_a_field_are_those_of_the_version_that_was_in_force() -> None:
+    network = make_network()
+    tables = make_tables(network.branch, network.branch.genesis)
+    found = answers(tables, "field-readers", dataset="civil-affairs/residents", field="name")
+    read = {(row["consumer"], row["version"]): row["exchanges"] for row in found}
+    assert read == {("housing", 1): 40, ("health", 2): 2}
+
+
+@pytest.fixture(scope="module")
+def stripped(tmp_path_factory: pytest.TempPathFactory) -> tuple[World, Path]:
+    """A ledger with a denial, and a copy of its store from which all items were removed."""
+    world, folder = make_world(), tmp_path_factory.mktemp("stripped")
+    deny(world, 1)
+    branch = world.branch
+    branch.block(time_ms=branch.replay.tip.time_ms + 367 * DAY_MS)
+    branch.certify(branch.consortium.departments)
+    left = branch.copy()
+    for _, records in blocks(branch):
+        for index, record in records:
+            if record.header.attached is not None and record.header.attached.form == "items":
+                del left.values[attached_key(LeafIndex(index))]
+    return world, write_store(left, folder / "data")
+
+
+def test_no_answer_without_items_is_called_complete(stripped: tuple[World, Path]) -> None:
+    world, data = stripped
+    genesis = data.parent / "genesis.json"
+    genesis.write_bytes(world.branch.genesis.to_json())
+    of = [str(data), "--genesis", str(genesis)]
+    lacks = "the exchanges in 3 records are missing"
+    exchanges = ["ask", "exchanges", *of, "--grant", world.used.hex()]
+    for words, count, unheld in (
+        (exchanges, 0, 3),
+        (["sql", "FROM receipts", *of], 0, 3),
+    ):
+        done = CliRunner().invoke(main, ["audit", *words, "--as", "json"])
+        assert done.exit_code == 0, done.output
+        answer = json.loads(done.output)
+        assert (len(answer["rows"]), answer["unheld_records"]) == (count, unheld)
+        assert (lacks in answer["complete"]) == (unheld > 0)
+    proved = ["audit", "ask", "refused", *of, "--proof", str(data.parent / "proof")]
+    refused = CliRunner().invoke(main, proved)
+    assert refused.exit_code == 1 and "an answer would prove nothing" in refused.output
+    assert not (data.parent / "proof").exists()
+
+
+def test_a_verification_counts_the_attachments_that_are_missing(
+    stripped: tuple[World, Path],
+) -> None:
+    world, data = stripped
+    with DirectorySource(data) as source:
+        report = Audit(world.branch.genesis, source).run()
+    assert [finding.code for finding in report.findings] == ["key-missing"]
+    assert "2 attachments, 3 missing" in str(report.steps["leaves"])
+
+
+def deny(world: World, number: int) -> None:
+    """Health refuses three requests in another block."""
+    denial = Denial(bytes([number]) * 32, "housing", bytes(32), "grant-revoked", 3)
+    items = (encode(denial),)
+    body = Denials((Line(world.used, 1, items_root(items)),))
+    world.branch.block(world.record("health", "exchange.denials", body, items=items))
+
+
+# Commands.
+
+
+def test_the_commands_answer_as_table_json_csv_and_parquet(world: World, tmp_path: Path) -> None:
+    folder, genesis = write_store(world.branch, tmp_path / "data"), tmp_path / "genesis.json"
+    genesis.write_bytes(world.branch.genesis.to_json())
+    of = [str(folder), "--genesis", str(genesis)]
+    run = CliRunner().invoke
+    readers = ["audit", "ask", "readers", *of, "--dataset", "health/vaccinations"]
+    shown = json.loads(run(main, [*readers, "--as", "json"]).output)
+    assert shown["rows"][0]["consumer"] == "housing"
+    assert shown["root"] == world.branch.checkpoint.root.hex()
+    done = run(main, readers)
+    assert done.exit_code == 0 and "1 rows" in done.output and shown["root"] in done.output
+    done = run(main, [*readers, "--as", "csv"])
+    assert done.stdout.startswith("consumer,grant_id,version,")
+    assert shown["root"] in done.stderr
+    assert run(main, ["audit", "ask", "readers", *of]).exit_code == 2
+    query = ["audit", "sql", "SELECT count(*) AS n FROM receipts", *of, "--as", "json"]
+    assert json.loads(run(main, query).output)["rows"] == [{"n": 10}]
+    assert run(main, ["audit", "sql", "SELECT", *of]).exit_code == 1
+    done = run(main, ["audit", "tables", *of, "-o", str(tmp_path / "tables")])
+    assert done.exit_code == 0, done.output
+    written = tmp_path / "readers.parquet"
+    done = run(main, [*readers, "--as", "parquet", "-o", str(written)])
+    assert done.exit_code == 0, done.output
+    assert duckdb.sql(f"SELECT consumer, rows FROM '{written}'").fetchall() == [("housing", 10)]
+    metadata = f"SELECT key, value FROM parquet_kv_metadata('{written}')"
+    said = {key.decode(): value.decode() for key, value in duckdb.sql(metadata).fetchall()}
+    assert said["root"] == shown["root"] and said["complete"] == shown["complete"]
+    assert run(main, [*readers, "--as", "parquet"]).exit_code == 2
+    assert run(main, [*readers, "--as", "parquet", "-o", str(written)]).exit_code == 1
+    assert (
+        json.loads(run(main, [*readers, "--as", "json", "--from", "2090-01-01"]).output)["rows"]
+        == []
+    )
+    for wrong in (["--from", "soon"], ["--to", "12"]):
+        assert run(main, [*readers, *wrong]).exit_code == 2
+    assert run(main, ["audit", "ask", "unused", *of, "--from", "2026-01-01"]).exit_code == 2
+    path = tmp_path / "tables" / "grants.parquet"
+    assert duckdb.sql(f"SELECT count(*) FROM '{path}'").fetchall() == [(3,)]
+
+
+def test_a_proof_shows_that_the_answer_is_complete(tmp_path: Path) -> None:
+    network = make_network()
+    branch = network.branch
+    branch.block()  # is executed, and not certified
+    folder, genesis = write_store(branch, tmp_path / "data"), tmp_path / "genesis.json"
+    genesis.write_bytes(branch.genesis.to_json())
+    of = [str(folder), "--genesis", str(genesis), "--as", "json"]
+    run = CliRunner().invoke
+    proof = tmp_path / "proof"
+    readers = ["audit", "ask", "readers", *of, "--dataset", "civil-affairs/residents"]
+    done = run(main, [*readers, "--proof", str(proof)])
+    assert done.exit_code == 0, done.output
+    answer = json.loads(done.output)
+    assert answer["height"] == branch.checkpoint.height - 1
+    assert "complete by the heads of lists" in answer["complete"]
+    kinds: dict[str, list[dict[str, object]]] = {}
+    for path in sorted(proof.iterdir()):
+        if path.name != "voters.json":
+            shown = check_proof(path.read_bytes(), branch.genesis)
+            kinds.setdefault(shown.kind, []).append(shown.facts)
+    assert len(kinds["receipts"]) == 3
+    asked = [each["record_kind"] for each in kinds["record"]]
+    assert (asked.count("grant.approve"), len(asked)) == (4, 8)
+    total = sum(row["exchanges"] for row in answer["rows"])
+    assert total == sum(int(str(facts["exchanges"])) for facts in kinds["receipts"]) == 45
+    done = run(main, ["audit", "ask", "official", *of, "--actor", "tester", "--proof", str(proof)])
+    assert done.exit_code == 1, "the folder is there already"
+    other = str(tmp_path / "other")
+    done = run(main, ["audit", "ask", "official", *of, "--actor", "tester", "--proof", other])
+    complete = json.loads(done.output)["complete"]
+    assert complete.startswith("complete by full verification up to height")
+    assert (Path(other) / "checkpoint").is_file()
+
+
+def test_a_damaged_ledger_gets_no_proof(world: World, tmp_path: Path) -> None:
+    broken = world.branch.copy()
+    key = next(
+        key for key, value in broken.values.items() if key[:1] == b"l" and b"a test" in value
+    )
+    broken.values[key] = broken.values[key].replace(b"a test", b"a jest")
+    folder, genesis = write_store(broken, tmp_path / "data"), tmp_path / "genesis.json"
+    genesis.write_bytes(broken.genesis.to_json())
+    asking = ["audit", "ask", "unused", str(folder), "--genesis", str(genesis)]
+    done = CliRunner().invoke(main, [*asking, "--proof", str(tmp_path / "proof")])
+    assert done.exit_code == 1 and "does not hold" in done.output

@@ -1,0 +1,416 @@
+"""`audit.reports.reconciliation`: exactly the exchanges whose halves do not fit are named, whatever
+does not fit.
+"""
+
+import json
+from collections.abc import Callable, Sequence
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from attacks.world import World, force
+from click.testing import CliRunner, Result
+from support.factories import START_MS, Consortium
+from support.forged_ledgers import Branch, write_store
+from support.leveldb_ledger import RIGHT, dataset, grant_request
+
+from audit.ledger_reader import Grants
+from audit.reports.reconciliation import Reconciliation, reconcile
+from audit.verify.segment_reader import read_leaves
+from audit.verify.verifier import Audit
+from cli.main import main
+from contracts import exchanges as forms
+from contracts.catalogue import DatasetOffer
+from contracts.grants import GrantAmend, GrantApprove, GrantRequest
+from contracts.limits import Hours, Limits
+from contracts.registry import CONTRACTS
+from contracts.subjects import SubjectsKey
+from ledger import store_keys
+from ledger.attachments import items_root
+from ledger.codec import encode
+from ledger.errors import Malformed
+from ledger.records import Record
+from ledger.types import LeafIndex
+from ledger.vrf import VrfKey
+
+HOUR_MS = 3_600_000
+TAG_KEY = VrfKey(bytes(32))
+"""Of the subject tags under every grant."""
+
+
+def number(value: int, what: str = "exchange") -> bytes:
+    return sha256(f"{what} {value}".encode()).digest()
+
+
+class Book:
+    """A ledger between a provider and a consumer, who may each write what they like."""
+
+    def __init__(self) -> None:
+        self.consortium = Consortium(("health", "housing"), voter_count=1)
+        self.branch = Branch(self.consortium)
+        self.branch.block(dataset(self.consortium, "health", "table", subject="id_number"))
+        self.asked = grant_request(self.consortium, "housing", "health", "table")
+        self.branch.block(self.asked)
+        self.approve()
+        self.receipts: dict[int, Record] = {}
+
+    @property
+    def grant(self) -> bytes:
+        return self.asked.record_id
+
+    def approve(self) -> None:
+        """The provider approves the grant, and records the key of its subject tags."""
+        approval = self.record("health", "grant.approve", GrantApprove(self.grant), ())
+        key = SubjectsKey(self.grant, 1, TAG_KEY.public_key)
+        self.branch.block(approval, self.record("health", "subjects.key", key, ()))
+
+    def record(self, by: str, kind: str, body: object, items: tuple[bytes, ...]) -> Record:
+        return self.consortium.record(by, kind, body, items=items, created_ms=START_MS + 9_000)
+
+    def receipt(self, value: int) -> forms.Receipt:
+        return forms.Receipt(
+            exchange_id=number(value),
+            request=number(value, "request"),
+            response=number(value, "response"),
+            case=bytes(32),
+            rows=2,
+            size_bytes=30,
+            subjects=0,
+            subjects_root=bytes(32),
+        )
+
+    def provide(
+        self,
+        values: Sequence[int],
+        *,
+        rows: int | None = None,
+        items: tuple[bytes, ...] = (),
+    ) -> None:
+        """A batch of receipts in a block; rows: what the line says, if not the truth."""
+        items = items or tuple(encode(self.receipt(value)) for value in values)
+        said = 2 * len(items) if rows is None else rows
+        counts = (len(items), said, 30 * len(items))
+        line = forms.ReceiptLine(self.grant, *RIGHT, *counts, items_root(items), 1)
+        record = self.record("health", "exchange.receipts", forms.Receipts((line,)), items)
+        self.branch.block(record)
+        self.receipts = dict.fromkeys(values, record) | self.receipts
+
+    def acknowledge(self, values: Sequence[int], **changes: bytes) -> None:
+        """A batch of acknowledgements; changes: other content than the receipts'."""
+        items = []
+        for value in values:
+            receipt = self.receipt(value)
+            known = self.receipts.get(value)
+            fields = {
+                "exchange_id": receipt.exchange_id,
+                "receipt_record": bytes(32) if known is None else known.record_id,
+                "request": receipt.request,
+                "response": receipt.response,
+            }
+            items.append(encode(forms.Acknowledgement(**(fields | changes))))
+        line = forms.Line(self.grant, len(items), items_root(items))
+        body = forms.Acknowledgements((line,))
+        self.branch.block(self.record("housing", "exchange.acknowledgements", body, tuple(items)))
+
+    def void(self, values: Sequence[int], delivered_bytes: int = 0) -> None:
+        items = tuple(
+            encode(
+                forms.Void(
+                    number(value),
+                    self.receipts[value].record_id if value in self.receipts else bytes(32),
+                    delivered_bytes,
+                    "cut off",
+                )
+            )
+            for value in values
+        )
+        line = forms.Line(self.grant, len(items), items_root(items))
+        self.branch.block(self.record("health", "exchange.voids", forms.Voids((line,)), items))
+
+    def later(self, hours: int = 2) -> Reconciliation:
+        """What is found when so much time has gone by."""
+        self.branch.block(time_ms=START_MS + 100_000 + hours * HOUR_MS)
+        return reconcile(self.branch)
+
+
+def named(found: Reconciliation) -> list[tuple[str, bytes]]:
+    return [(gap.code, gap.exchange_id) for gap in found.gaps]
+
+
+def test_of_a_thousand_exchanges_exactly_the_five_that_do_not_fit_are_named() -> None:
+    """Two acknowledgements and a receipt are suppressed, two digests altered."""
+    book = Book()
+    suppressed, ghost, altered = {137, 803}, 1_000, {411: "request", 907: "response"}
+    for start in range(0, 1_000, 50):
+        book.provide(range(start, start + 50))
+    for start in range(0, 1_000, 50):
+        values = [value for value in range(start, start + 50) if value not in suppressed]
+        book.acknowledge([value for value in values if value not in altered])
+    for value, field in altered.items():
+        book.acknowledge([value], **{field: bytes(32)})
+    book.acknowledge([ghost])
+    report = Audit(book.branch.genesis, book.branch).run()
+    assert [finding.code for finding in report.findings] == ["certificate-missing"]
+    found = book.later()
+    assert sorted(named(found)) == sorted(
+        [
+            ("unacknowledged", number(137)),
+            ("unacknowledged", number(803)),
+            ("without-receipt", number(1_000)),
+            ("other-request", number(411)),
+            ("other-response", number(907)),
+        ]
+    )
+    assert (found.receipts, found.acknowledgements, found.open) == (1_000, 999, 0)
+    assert {(gap.provider, gap.consumer) for gap in found.gaps} == {("health", "housing")}
+
+
+def test_complete_and_voided_exchanges_leave_no_gap() -> None:
+    book = Book()
+    book.provide(range(10))
+    book.acknowledge(range(6))
+    book.void(range(6, 10))
+    found = book.later()
+    assert named(found) == [] and (found.receipts, found.acknowledgements, found.voids) == (
+        10,
+        6,
+        4,
+    )
+
+
+def test_a_receipt_is_open_until_its_grace_is_over() -> None:
+    book = Book()
+    book.provide([1])
+    assert book.later(0).open == 1
+    assert named(book.later(3)) == [("unacknowledged", number(1))]
+    patient = reconcile(book.branch, grace_ms=10 * HOUR_MS)
+    assert (named(patient), patient.open) == ([], 1)
+
+
+def test_each_other_gap_is_found_by_its_code() -> None:
+    book = Book()
+    book.provide([1, 2, 3, 4, 5, 6])
+    book.provide([1])
+    book.acknowledge([2], receipt_record=bytes(32))
+    book.acknowledge([3])
+    book.acknowledge([3, 1])
+    book.acknowledge([4])
+    book.void([4], delivered_bytes=12)
+    book.void([7])
+    book.provide([8], rows=99)
+    book.acknowledge([8])
+    book.void([5, 6])
+    book.void([6], delivered_bytes=1)
+    void = encode(forms.Void(number(9), bytes(32), 0, "none"))
+    book.provide([], items=(void,), rows=0)
+    found = book.later()
+    assert sorted(named(found)) == sorted(
+        [
+            ("receipted-twice", number(1)),
+            ("other-receipt", number(2)),
+            ("acknowledged-twice", number(3)),
+            ("voided-and-acknowledged", number(4)),
+            ("void-without-receipt", number(7)),
+            ("voided-twice", number(6)),
+            ("other-counts", b""),
+            ("wrong-item", number(9)),
+            ("other-counts", b""),
+        ]
+    )
+
+
+def test_what_is_not_held_is_counted_and_accuses_nobody() -> None:
+    book = Book()
+    book.provide([1])
+    place = book.branch.checkpoint.tree_size
+    book.acknowledge([1])
+    del book.branch.values[store_keys.attached_key(LeafIndex(place))]
+    found = book.later()
+    assert (named(found), found.unheld) == ([], 1)
+
+
+def test_the_command_rejects_a_ledger_with_missing_items(tmp_path: Path) -> None:
+    book = Book()
+    place = book.branch.checkpoint.tree_size
+    book.provide([1])
+    del book.branch.values[store_keys.attached_key(LeafIndex(place))]
+    book.branch.block(time_ms=START_MS + 20 * 365 * 24 * HOUR_MS)
+    book.branch.certify(["health"])
+    told = command(book, tmp_path)
+    assert told.exit_code == 1 and "an answer would prove nothing" in told.output, told.output
+
+
+def test_an_older_record_that_is_not_held_accuses_nobody_of_a_later_one() -> None:
+    book = Book()
+    older = book.branch.checkpoint.tree_size
+    book.provide([1])
+    book.provide([2])
+    newer = book.branch.checkpoint.tree_size
+    book.acknowledge([2])
+    for place in (older, newer):
+        del book.branch.values[store_keys.attached_key(LeafIndex(place))]
+    found = book.later()
+    assert (named(found), found.unheld) == ([], 2)
+
+
+def lose_first_leaves(branch: Branch) -> None:
+    for index in range(3):
+        del branch.values[store_keys.leaf_key(LeafIndex(index))]
+
+
+def lose_all_leaves(branch: Branch) -> None:
+    """As a new node that has copied a checked state, and has no block yet."""
+    branch.values[store_keys.JOINED_MARK] = branch.values[store_keys.TIP_MARK]
+    for key in [key for key in branch.values if key[:1] == store_keys.LEAF]:
+        del branch.values[key]
+
+
+@pytest.mark.parametrize("lose", [lose_first_leaves, lose_all_leaves])
+def test_commands_refuse_a_ledger_that_lacks_blocks(
+    tmp_path: Path, lose: Callable[[Branch], None]
+) -> None:
+    book = Book()
+    book.provide([1])
+    lose(book.branch)
+    folder = str(write_store(book.branch, tmp_path / "data"))
+    genesis, shown = tmp_path / "genesis.json", tmp_path / "shown"
+    genesis.write_bytes(book.branch.genesis.to_json())
+    shown.write_bytes(b"")
+    trusted = ["--genesis", str(genesis)]
+    for command in (
+        ["gaps", folder],
+        ["subjects", folder, str(shown)],
+        ["emergencies", folder],
+        ["clocks", folder],
+        ["policies", folder],
+    ):
+        done = CliRunner().invoke(main, ["audit", *command, *trusted])
+        assert done.exit_code == 1 and "concordat audit verify" in done.output, command
+
+
+def test_tables_are_not_made_of_a_new_nodes_ledger() -> None:
+    branch = Book().branch
+    lose_all_leaves(branch)
+    with pytest.raises(Malformed, match="older blocks"):
+        next(read_leaves(branch))
+
+
+def command(book: Book, folder: Path, *words: str) -> Result:
+    """The answer of `audit gaps` about a ledger."""
+    genesis, data = folder / "genesis.json", folder / "data"
+    genesis.write_bytes(book.branch.genesis.to_json())
+    write_store(book.branch, data)
+    return CliRunner().invoke(main, ["audit", "gaps", str(data), "--genesis", str(genesis), *words])
+
+
+def test_a_lying_node_invents_no_gap(tmp_path: Path) -> None:
+    """It can add blocks after the newest certificate, and records that nobody signed."""
+    book = Book()
+    book.provide([1])
+    book.branch.certify(["health"])
+    honest = command(book, tmp_path)
+    assert honest.exit_code == 0 and "1 open" in honest.output
+    book.branch.block(time_ms=START_MS + 3 * 365 * 24 * HOUR_MS)
+    assert command(book, tmp_path).output == honest.output
+    leaf = next(key for key, value in book.branch.values.items() if b"exchange.receipts" in value)
+    forged = book.branch.values[leaf]
+    book.branch.values[leaf] = forged[:-1] + bytes([forged[-1] ^ 1])
+    told = command(book, tmp_path)
+    assert told.exit_code == 1 and "does not hold" in told.output and "no gaps" not in told.output
+
+
+@pytest.mark.parametrize("grace", ["0", "600"])
+def test_the_command_names_gaps_and_says_so_by_its_exit_code(tmp_path: Path, grace: str) -> None:
+    book = Book()
+    book.provide([1, 2])
+    book.acknowledge([1])
+    book.later()
+    book.branch.certify(["health"])
+    done = command(book, tmp_path, "--grace-minutes", grace)
+    shown = command(book, tmp_path, "--grace-minutes", grace, "--json")
+    found = json.loads(shown.output)["gaps"]
+    if grace == "0":
+        assert done.exit_code == shown.exit_code == 1
+        assert number(2).hex() in done.output and [gap["code"] for gap in found] == [
+            "unacknowledged"
+        ]
+    else:
+        assert done.exit_code == shown.exit_code == 0 and found == [] and "1 open" in done.output
+
+
+def asked_for(hours: Hours | None = None, **limits: Any) -> GrantRequest:
+    asked = grant_request(
+        Consortium(("health", "housing"), voter_count=1), "housing", "health", "table"
+    )
+    body = CONTRACTS["grant.request"].body.decode(bytes(asked.header.body))
+    return msgspec.structs.replace(body, limits=Limits(hours=hours, **limits))
+
+
+@pytest.mark.parametrize(
+    ("limits", "codes"),
+    [
+        ({"subjects_max": 3}, ["subjects-unsaid", "too-many-subjects"]),
+        ({"subjects_named": True}, ["subjects-unsaid"]),
+        ({"rows_max": 100}, []),
+    ],
+)
+def test_receipts_beyond_what_a_grant_allows_of_data_subjects_are_named(
+    limits: dict[str, Any], codes: list[str]
+) -> None:
+    """A provider's node refuses them; a provider that runs other software may receipt them."""
+    book = Book()
+    book.asked = book.record("housing", "grant.request", asked_for(**limits), ())
+    book.branch.block(book.asked)
+    book.approve()
+    counted = {1: (2, 0), 2: (2, 2), 3: (4, 20), 4: (0, 0)}
+    items = tuple(
+        encode(msgspec.structs.replace(book.receipt(value), rows=rows, subjects=subjects))
+        for value, (rows, subjects) in counted.items()
+    )
+    book.provide([], rows=8, items=items)
+    found = reconcile(book.branch, grace_ms=HOUR_MS)
+    assert [gap.code for gap in found.gaps] == codes
+    assert [gap.exchange_id for gap in found.gaps] == [number(1), number(3)][: len(codes)]
+
+
+def test_receipts_outside_the_hours_of_their_version_are_named() -> None:
+    """The contracts refuse such receipts; a majority that lies may certify them all the same."""
+    book = Book()
+    minute = START_MS % 86_400_000 // 60_000
+    hours = Hours(minute, minute + 60, "+00:00")
+    asked = book.record("housing", "grant.request", asked_for(hours), ())
+    book.branch.block(asked)
+    book.asked = asked
+    book.approve()
+    book.provide([1])
+    amend = book.record("housing", "grant.amend", GrantAmend(book.grant, asked_for(None)), ())
+    book.branch.block(amend)
+    book.branch.block(book.record("health", "grant.approve", GrantApprove(book.grant, 2), ()))
+    world = World(book.consortium, book.branch, book.grant, b"", b"")
+    night_ms = START_MS + 3 * HOUR_MS
+    for version, value in ((2, 2), (1, 3)):
+        items = (encode(book.receipt(value)),)
+        right = (version, *RIGHT[1:])
+        line = forms.ReceiptLine(book.grant, *right, 1, 2, 30, items_root(items), 1)
+        record = book.record("health", "exchange.receipts", forms.Receipts((line,)), items)
+        force(world, record, time_ms=night_ms)
+    found = reconcile(book.branch, grace_ms=10 * HOUR_MS)
+    assert [(gap.code, gap.record_id) for gap in found.gaps] == [
+        ("outside-hours", record.record_id)
+    ]
+    assert (found.receipts, found.gaps[0].provider) == (3, "health")
+
+
+def test_no_hours_bind_the_receipts_of_data_that_is_carried_elsewhere() -> None:
+    book, grants = Book(), Grants()
+    offer = DatasetOffer("table", "personal", "conditional", True, carried="elsewhere")
+    asked = book.record(
+        "housing", "grant.request", asked_for(Hours(0, 1, "+00:00"), rows_max=9), ()
+    )
+    line = forms.ReceiptLine(asked.record_id, *RIGHT, 1, 2, 30, bytes(32), 0)
+    grants.learn(asked)
+    assert grants.limits(line).hours is not None
+    grants.learn(book.record("health", "dataset.publish", offer, ()))
+    assert grants.limits(line) == Limits(rows_max=9)

@@ -1,0 +1,167 @@
+"""What one member writes leaves the answers about all others as they are."""
+
+from pathlib import Path
+
+import duckdb
+import msgspec
+import pytest
+from support.leveldb_ledger import RIGHT
+from support.sample_ledger import Network
+
+from audit.reports.queries import ALWAYS, QUESTIONS, Database
+from audit.reports.reconciliation import reconcile
+from audit.reports.subject_counts import recount
+from audit.reports.tables import make_tables
+from contracts.catalogue import DatasetOffer, Description, Field
+from contracts.exchanges import (
+    Acknowledgement,
+    Acknowledgements,
+    Denial,
+    Denials,
+    Item,
+    Line,
+    Receipt,
+    ReceiptLine,
+    Receipts,
+    Void,
+    Voids,
+)
+from contracts.grants import GrantApprove
+from contracts.limits import Limits
+from ledger.attachments import items_root
+from ledger.codec import encode
+
+PERIOD = {"from_ms": ALWAYS[0], "to_ms": ALWAYS[1]}
+BODIES = {
+    "exchange.acknowledgements": Acknowledgements,
+    "exchange.denials": Denials,
+    "exchange.voids": Voids,
+}
+NOTHING = bytes(32)
+
+
+@pytest.fixture
+def network() -> Network:
+    """Housing reads of civil-affairs, health of tourism; each has acknowledged one exchange."""
+    made = Network()
+    made.publish("civil-affairs/residents", "id_number name")
+    made.publish("tourism/guests", "id_number")
+    made.grant("housing", "housing", "civil-affairs/residents", "id_number name")
+    made.grant("health", "health", "tourism/guests", "id_number")
+    for name, provider in (("housing", "civil-affairs"), ("health", "tourism")):
+        exchange_id, record_id = read(made, name, provider)
+        said = Acknowledgement(exchange_id, record_id, NOTHING, NOTHING)
+        write(made, name, "exchange.acknowledgements", name, said)
+    return made
+
+
+def read(network: Network, name: str, provider: str) -> tuple[bytes, bytes]:
+    """An exchange with its receipt: its id, and the record's."""
+    exchange_id = (network.exchanges + 1).to_bytes(32, "big")
+    return exchange_id, network.read(name, provider)
+
+
+def write(network: Network, department: str, kind: str, name: str, *items: Item) -> None:
+    """A record of exchanges under a named grant, with any items."""
+    encoded = tuple(map(encode, items))
+    line = Line(network.grants[name], len(encoded), items_root(encoded))
+    network.send(department, kind, BODIES[kind]((line,)), items=encoded)
+
+
+def answers(network: Network, name: str, **given: str) -> list[dict[str, object]]:
+    asked = QUESTIONS[name]
+    with Database(make_tables(network.branch, network.branch.genesis)) as database:
+        answer = database.ask(asked.sql, (PERIOD if asked.period else {}) | given)
+    return [dict(zip(answer.columns, row, strict=True)) for row in answer.rows]
+
+
+@pytest.mark.parametrize("text", ["Lines\nand stops", "\\N", 'a\n"b",\t', "NULL"])
+def test_any_text_comes_into_the_tables_as_it_is(text: str) -> None:
+    network = Network()
+    described = Description(text, "for tests", (Field("line", "text", "line"),), None)
+    offer = DatasetOffer("aaa", "public", "conditional", True)
+    document = encode(described)
+    network.send("civil-affairs", "dataset.publish", offer, document=document, actor=text)
+    network.publish("transport/lines", "line stop", person=False)
+    with Database(make_tables(network.branch, network.branch.genesis)) as database:
+        assert database.ask("SELECT title FROM datasets").rows == [(text,), ("Lines",)]
+        assert database.ask("SELECT actor FROM records").rows == [(text,), ("tester",)]
+
+
+def test_a_limit_as_large_as_can_be_leaves_over_used_grants_to_be_found(network: Network) -> None:
+    asked = network.request("civil-affairs/residents", "name")
+    for limit in (1, 2**63 - 1):
+        limits = Limits(exchanges_max=limit, rows_max=limit)
+        network.send("tourism", "grant.request", msgspec.structs.replace(asked, limits=limits))
+    assert answers(network, "over-used") == []
+
+
+def test_denials_without_measure_are_still_counted(network: Network, tmp_path: Path) -> None:
+    items = [Denial(bytes([each]) * 32, "housing", NOTHING, "x", 2**63 - 1) for each in range(2)]
+    write(network, "tourism", "exchange.denials", "housing", *items)
+    assert [row["attempts"] for row in answers(network, "refused")] == [2**63 - 1]
+    path = tmp_path / "refused.parquet"
+    with Database(make_tables(network.branch, network.branch.genesis)) as database:
+        database.save_answer(QUESTIONS["refused"].sql, path, parameters=PERIOD, stated={})
+    assert duckdb.sql(f"SELECT attempts FROM '{path}'").fetchall() == [(2**63 - 1,)]
+
+
+def test_receipts_and_voids_among_denials_are_no_receipts_and_voids(network: Network) -> None:
+    exchange_id, record_id = read(network, "housing", "civil-affairs")
+    grant = network.grants["housing"].hex()
+    before = answers(network, "exchanges", grant=grant)
+    assert [row["ended"] for row in before] == ["complete", "not acknowledged"]
+    forged = Receipt(b"Y" * 32, NOTHING, NOTHING, NOTHING, 9_999, 99, 5_000, NOTHING)
+    void = Void(exchange_id, record_id, 0, "never sent")
+    write(network, "tourism", "exchange.denials", "housing", forged, void)
+    assert answers(network, "exchanges", grant=grant) == before
+
+
+def test_a_void_under_another_grant_ends_no_exchange_and_hides_no_gap(network: Network) -> None:
+    exchange_id, record_id = read(network, "housing", "civil-affairs")
+    grant = network.grants["housing"].hex()
+    before = answers(network, "exchanges", grant=grant)
+    [gap] = reconcile(network.branch, grace_ms=-1).gaps
+    assert (gap.code, gap.exchange_id) == ("unacknowledged", exchange_id)
+    void = Void(exchange_id, record_id, 0, "never sent")
+    write(network, "tourism", "exchange.voids", "health", void)
+    assert answers(network, "exchanges", grant=grant) == before
+    known, own = reconcile(network.branch, grace_ms=-1).gaps
+    assert (known.code, known.exchange_id, known.provider) == (gap.code, exchange_id, gap.provider)
+    assert (own.code, own.provider, own.consumer) == ("void-without-receipt", "tourism", "health")
+
+
+def test_halves_under_another_grant_accuse_only_who_wrote_them(network: Network) -> None:
+    assert reconcile(network.branch).gaps == []
+    exchange_id, record_id = read(network, "housing", "civil-affairs")
+    read(network, "health", "tourism")
+    said = Acknowledgement(exchange_id, record_id, b"x" * 32, NOTHING)
+    write(network, "health", "exchange.acknowledgements", "health", said)
+    said = Acknowledgement(exchange_id, record_id, NOTHING, NOTHING)
+    write(network, "housing", "exchange.acknowledgements", "housing", said)
+    write(network, "tourism", "exchange.voids", "health", Void(exchange_id, record_id, 0, "x"))
+    gaps = reconcile(network.branch).gaps
+    assert [gap.code for gap in gaps] == ["without-receipt", "void-without-receipt"]
+    assert {(gap.provider, gap.consumer) for gap in gaps} == {("tourism", "health")}
+
+
+def test_a_receipt_of_anothers_exchange_hides_no_data_subject() -> None:
+    network = Network()
+    network.publish("civil-affairs/residents", "id_number")
+    network.publish("tourism/guests", "id_number")
+    for name, consumer, dataset in (
+        ("housing", "housing", "civil-affairs/residents"),
+        ("health", "health", "tourism/guests"),
+    ):
+        limits = Limits(subjects_max=5)
+        wanted = msgspec.structs.replace(network.request(dataset, "id_number"), limits=limits)
+        network.grants[name] = network.send(consumer, "grant.request", wanted)
+        network.send(wanted.provider, "grant.approve", GrantApprove(network.grants[name]))
+        network.key(name, wanted.provider)
+    item = encode(Receipt(b"X" * 32, NOTHING, NOTHING, NOTHING, 2, 20, 2, NOTHING))
+    for name, provider in (("housing", "civil-affairs"), ("health", "tourism")):
+        amounts = (1, 2, 20, items_root([item]))
+        line = ReceiptLine(network.grants[name], *RIGHT, *amounts, subjects_epoch=1)
+        network.send(provider, "exchange.receipts", Receipts((line,)), items=(item,))
+    counted = {each.provider: each.receipts for each in recount(network.branch, ()).grants}
+    assert counted == {"civil-affairs": 1, "tourism": 1}

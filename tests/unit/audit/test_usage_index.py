@@ -1,0 +1,513 @@
+"""`audit.usage_index`: a provider's index of uses, made again by another department from opened
+tags.
+"""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from hashlib import sha256
+from pathlib import Path
+
+import msgspec
+import pytest
+from support.factories import START_MS, Consortium
+from support.leveldb_ledger import RIGHT, TAG_KEY, Recorder, dataset, grant_request
+
+from audit import usage_index
+from audit.proofs.build import Prover, Unprovable
+from audit.proofs.check import check_proof
+from audit.proofs.format import IndexesStatement, ProofRefused, parse_proof
+from audit.usage_index import (
+    Due,
+    LeftOut,
+    OpenedTags,
+    ShownUses,
+    UnderGrant,
+    completed,
+    due,
+    extended,
+    left_out,
+    persons_uses,
+    proven_uses,
+    result,
+    shown_value,
+    use_at,
+    uses_of,
+)
+from contracts import exchanges
+from contracts.catalogue import DatasetOffer, Description, Field
+from contracts.grants import GrantApprove, GrantDefer
+from contracts.registry import CONTRACTS
+from contracts.subjects import SubjectsKey, subject_tag
+from contracts.usage_index import COVERED, SubjectsIndex, SubjectsRecount, index_of, untagged_key
+from ledger.attachments import items_root
+from ledger.codec import encode
+from ledger.errors import Malformed, ProofMismatch
+from ledger.records import Record
+from ledger.vrf import VrfKey
+from node.replica import ports
+from node.storage.leveldb import StateView
+
+CITY = Consortium(("health", "housing"), voter_count=1, settings=(("index-every-ms", 1_000),))
+
+UNTIL_MS = START_MS + 12_000
+"""The end of the index: all receipts of `Registry.answer` are earlier."""
+
+Store = dict[bytes, bytes]
+
+
+def token(*parts: object) -> bytes:
+    return sha256(repr(parts).encode()).digest()
+
+
+class Registry:
+    """A provider on a real ledger, and what opens its receipts."""
+
+    def __init__(self, folder: Path) -> None:
+        self.recorder = Recorder(folder, CITY)
+        self.opened: dict[bytes, OpenedTags] = {}
+        self.write("health", dataset(CITY, "health", "patients", subject="id_number"))
+
+    def write(self, department: str, given: Record | tuple[str, object]) -> Record:
+        """Put a record, or one of this kind and body, on the ledger."""
+        record = CITY.record(department, *given) if isinstance(given, tuple) else given
+        outcome = self.recorder.put(record)
+        assert isinstance(outcome, ports.Accepted), outcome
+        return record
+
+    def grant(self, **changes: object) -> bytes:
+        """Make an approved grant of housing with the key of its tags. Returns its id."""
+        asked = grant_request(CITY, "housing", "health", "patients")
+        if changes:
+            body = CONTRACTS["grant.request"].body.decode(bytes(asked.header.body))
+            body = msgspec.structs.replace(body, **changes)
+            asked = CITY.record("housing", "grant.request", body)
+        self.write("housing", asked)
+        self.write("health", ("subjects.key", SubjectsKey(asked.record_id, 1, TAG_KEY)))
+        self.write("health", ("grant.approve", GrantApprove(asked.record_id)))
+        return asked.record_id
+
+    def answer(
+        self,
+        grant_id: bytes,
+        numbers: range,
+        *,
+        people: int,
+        tag: bytes | None = None,
+        epoch: int = 1,
+    ) -> None:
+        """One record of exchanges, each about one of so many people, or about that with the tag."""
+        items = []
+        for number in numbers:
+            opened = OpenedTags(
+                token("blinding", number), (tag or tag_of(grant_id, number % people),)
+            )
+            self.opened[number.to_bytes(32, "big")] = opened
+            root = exchanges.subjects_root(CITY.ledger_id, opened.blinding, opened.tags, count=10)
+            digests = (number.to_bytes(32, "big"), bytes(32), bytes(32), bytes(32))
+            items.append(encode(exchanges.Receipt(*digests, 10, 10_000, 10, root)))
+        counts = (len(items), 10 * len(items), 10_000 * len(items))
+        line = exchanges.ReceiptLine(
+            grant_id, *RIGHT, *counts, items_root(tuple(items)), subjects_epoch=epoch
+        )
+        record = CITY.record(
+            "health", "exchange.receipts", exchanges.Receipts((line,)), items=tuple(items)
+        )
+        self.write("health", record)
+
+    def prover(self) -> Prover:
+        """A maker of proofs from the ledger."""
+        self.recorder.tick(3)
+        return Prover(CITY.genesis_file, self.recorder.store)
+
+    def due(self, store: Store, until_ms: int = UNTIL_MS) -> Iterator[Due]:
+        """The lines that an index in the store lacks."""
+        ledger = self.recorder.store
+        return due(ledger.get, StateView(ledger), store.get, provider="health", until_ms=until_ms)
+
+    def index(self, store: Store, *, without: bytes = b"", until_ms: int = UNTIL_MS) -> Store:
+        """Make the index in a store, perhaps without one exchange."""
+        for line in self.due(store, until_ms):
+            kept = [each for each in line.receipts if each[1].exchange_id != without]
+            shown = [self.opened.get(receipt.exchange_id) for _, receipt in kept]
+            store.update(extended(store.get, replace(line, receipts=kept), shown))
+        return store
+
+
+def tag_of(grant_id: bytes, person: int) -> bytes:
+    return token("tag", grant_id, person)
+
+
+@pytest.fixture
+def registry(tmp_path: Path) -> Iterator[Registry]:
+    made = Registry(tmp_path / "ledger")
+    yield made
+    made.recorder.close()
+
+
+@pytest.mark.extended
+def test_another_department_finds_one_use_of_ten_thousand_that_is_left_out(
+    registry: Registry,
+) -> None:
+    grant_id = registry.grant()
+    for start in range(0, 10_000, 2_000):
+        registry.answer(grant_id, range(start, start + 2_000), people=700)
+    hidden = (4_321).to_bytes(32, "big")
+    theirs = registry.index({}, without=hidden)
+    root, unopened = result(theirs.get)
+    registry.recorder.clock.time_ms = UNTIL_MS
+    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, unopened)))
+
+    own = registry.index({})
+    counted = result(own.get)
+    assert counted != (root, unopened)
+    registry.write("housing", ("subjects.recount", SubjectsRecount("health", UNTIL_MS, *counted)))
+    known = index_of(StateView(registry.recorder.store), "health", UNTIL_MS)
+    assert known is not None
+    assert (known.confirmed, known.differing) == ((), ("housing",))
+
+    asked: list[bytes] = []
+
+    def answer(key: bytes) -> bytes | None:
+        asked.append(key)
+        return theirs.get(key)
+
+    found = left_out(own.get, answer, root)
+    assert found is not None
+    shown = found.tagged
+    assert int.from_bytes(found.use[32:], "big") == 321
+    assert shown.key == grant_id + tag_of(grant_id, 4_321 % 700)
+    assert len(shown.uses) == uses_of(own.get, shown.key).uses.count - 1
+    assert len(asked) < 50, "it asks for the pages on one way, not for the whole index"
+    with pytest.raises(ProofMismatch):
+        shown.check(counted[0])
+    opened = registry.opened[hidden]
+    file = registry.prover().left_out("health", UNTIL_MS, found, opened)
+    assert "health published a wrong index of uses" in check_proof(file, CITY.genesis_file).words[0]
+    with pytest.raises(Unprovable):
+        kept = found._replace(use=shown.uses[0])
+        registry.prover().left_out("health", UNTIL_MS, kept, opened)
+
+
+class Shown:
+    """A provider's index as its nodes show it. They answer so many questions about it."""
+
+    def __init__(self, store: Store, most: int = 1_000) -> None:
+        self._store = store
+        self._most = most
+        self.asked = 0
+
+    def get(self, key: bytes) -> bytes | None:
+        self.asked += 1
+        if self.asked > self._most:
+            raise TimeoutError
+        return shown_value(self._store.get, key)
+
+
+def test_uses_whose_tags_nobody_can_show_shield_none_that_is_left_out(registry: Registry) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(300), people=50)
+    for number in range(200):
+        del registry.opened[number.to_bytes(32, "big")]
+    own = registry.index({})
+    del registry.opened[(200).to_bytes(32, "big")]
+    store = registry.index({}, without=(250).to_bytes(32, "big"))
+    theirs = Shown(store)
+    found = left_out(own.get, theirs.get, result(store.get)[0])
+    assert found is not None and int.from_bytes(found.use[32:], "big") == 250
+    assert theirs.asked < 20, "it asks for none of the others"
+
+
+def test_a_provider_that_says_it_cannot_show_many_tags_is_convicted_by_a_later_look(
+    registry: Registry,
+) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(300), people=100)
+    own = registry.index({})
+    for number in range(200):
+        del registry.opened[number.to_bytes(32, "big")]
+    store = registry.index({}, without=(250).to_bytes(32, "big"))
+    root, _ = result(store.get)
+    found = []
+    for seed in range(100):
+        with suppress(TimeoutError):
+            found.append(left_out(own.get, Shown(store, most=50).get, root, seed=seed))
+    assert 0 < len(found) < 100, "some looks end too early"
+    assert {each and int.from_bytes(each.use[32:], "big") for each in found} == {250}
+
+
+def test_a_long_list_arrives_in_a_few_answers(
+    registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(usage_index, "ITEMS_SHOWN", 100)
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(450), people=1)
+    store = registry.index({}, without=bytes(32))
+    theirs = Shown(store)
+    found = left_out(registry.index({}).get, theirs.get, result(store.get)[0])
+    assert found is not None and found.use[32:] == bytes(2)
+    assert found.tagged == proven_uses(store.get, grant_id + tag_of(grant_id, 0))
+    assert theirs.asked < 10
+
+
+def test_uses_that_a_provider_invents_hide_none_that_it_leaves_out(registry: Registry) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(30), people=7)
+    theirs = registry.index({}, without=(10).to_bytes(32, "big"))
+    [line] = registry.due({})
+    shown = [registry.opened[receipt.exchange_id] for _, receipt in line.receipts]
+    invented = replace(line, receipts=[(bytes(34), receipt) for _, receipt in line.receipts])
+    theirs.update(extended(theirs.get, invented, shown))
+    found = left_out(registry.index({}).get, theirs.get, result(theirs.get)[0])
+    assert found is not None
+    assert int.from_bytes(found[0][32:], "big") == 10
+
+
+def test_pages_that_lead_on_for_ever_prove_nothing(registry: Registry) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(3), people=1)
+    own = registry.index({})
+    page = b"\xff" * 4 + token("page") * 16
+    assert left_out(own.get, lambda _: page, bytes(32)) is None
+
+
+def test_an_honest_index_leads_from_each_tag_to_its_uses(registry: Registry) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(30), people=7)
+    store = registry.index({})
+    assert registry.index({}) == store
+    assert left_out(store.get, store.get, result(store.get)[0]) is None
+    root, _ = result(store.get)
+    for person, numbers in ((3, [3, 10, 17, 24]), (7, [])):
+        shown = proven_uses(store.get, grant_id + tag_of(grant_id, person))
+        shown.check(root)
+        assert [int.from_bytes(use[32:], "big") for use in shown.uses] == numbers
+        with pytest.raises(ProofMismatch):
+            msgspec.structs.replace(shown, uses=shown.uses[:-1] or (bytes(34),)).check(root)
+
+
+@pytest.mark.parametrize("asked_about", [True, False])
+def test_a_person_gets_all_her_uses_or_that_there_are_none(
+    registry: Registry, asked_about: bool
+) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(30), people=7)
+    key = VrfKey(bytes(32))
+    if asked_about:
+        tag = subject_tag(key, grant_id, "ada")
+        registry.answer(grant_id, range(30, 32), people=7, tag=tag)
+    store = registry.index({})
+    root, _ = result(store.get)
+    found = persons_uses(store.get, key, grant_id, 1, "ada")
+    found.check("ada", key=TAG_KEY, root=root)
+    assert len(found.shown.uses) == (2 if asked_about else 0)
+    other = persons_uses(store.get, key, grant_id, 1, "eve")
+    with pytest.raises(ProofMismatch):
+        other.check("ada", key=TAG_KEY, root=root)
+    with pytest.raises(ProofMismatch):
+        msgspec.structs.replace(found, shown=other.shown).check("ada", key=TAG_KEY, root=root)
+
+
+def test_an_index_grows_to_the_same_root_as_one_that_is_made_at_once(registry: Registry) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(20), people=7)
+    grown = registry.index({})
+    first = result(grown.get)
+    registry.answer(grant_id, range(20, 60), people=9)
+    assert result(registry.index(grown).get) == result(registry.index({}).get) != first
+
+
+def test_receipts_about_very_many_people_enter_in_parts(
+    registry: Registry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(25), people=7)
+    whole = result(registry.index({}).get)
+    monkeypatch.setattr(usage_index, "SUBJECTS_MAX", 40)
+    store: Store = {}
+    parts = [len(line.receipts) for line in registry.due(store)]
+    assert parts == [4, 4, 4, 4, 4, 4, 1]
+    line = next(registry.due(store))
+    shown = [registry.opened[receipt.exchange_id] for _, receipt in line.receipts]
+    store.update(extended(store.get, line, shown))
+    assert len(list(registry.due(store))) == 6, "it goes on where it stopped"
+    assert result(registry.index(store).get) == whole
+
+
+def test_the_root_does_not_depend_on_when_which_grant_entered_the_index(
+    registry: Registry,
+) -> None:
+    first, second = registry.grant(), registry.grant(legal_basis=RIGHT[2], valid_from_ms=START_MS)
+    same = token("a tag that no honest provider shows under two grants")
+    grown: Store = {}
+    for start in (0, 4):
+        registry.answer(first, range(start, start + 2), people=1, tag=same)
+        registry.answer(second, range(start + 2, start + 4), people=1, tag=same)
+        registry.index(grown)
+    assert result(grown.get) == result(registry.index({}).get)
+
+
+def test_a_use_whose_tags_are_not_shown_proves_nothing(registry: Registry) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(2), people=2)
+    opened = registry.opened.pop(bytes(32))
+    assert left_out(registry.index({}).get, lambda _: None, bytes(32)) is not None
+    registry.opened = {bytes(32): opened}
+    found = left_out(registry.index({}).get, lambda _: None, bytes(32))
+    assert found is not None and found[0][32:] == bytes(2), "only the one that is shown"
+    registry.opened.clear()
+    assert left_out(registry.index({}).get, lambda _: None, bytes(32)) is None
+
+
+def test_nobody_can_accuse_a_provider_that_could_not_show_the_tags(registry: Registry) -> None:
+    """It lists such a receipt at a key of its own, though somebody has the tags later."""
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(3), people=3)
+    number = bytes(32)
+    opened = registry.opened.pop(number)
+    theirs = registry.index({})
+    root, unopened = result(theirs.get)
+    assert unopened == 1
+    registry.recorder.clock.time_ms = UNTIL_MS
+    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, unopened)))
+
+    registry.opened[number] = opened
+    own = registry.index({})
+    assert result(own.get) != (root, unopened)
+    assert left_out(own.get, theirs.get, root) is None
+    use, _ = next(registry.due({})).receipts[0]
+    key = untagged_key(grant_id, use)
+    assert proven_uses(theirs.get, key).uses == (use,)
+    tagged = proven_uses(theirs.get, grant_id + opened.tags[0])
+    absent = proven_uses(theirs.get, grant_id + token("nobody"))
+    for untagged, why in (
+        (proven_uses(theirs.get, key), "among the uses without a tag"),
+        (proven_uses({}.get, key), "state proof"),
+        (absent, "state proof"),
+    ):
+        accusation = LeftOut(use, tagged, untagged)
+        with pytest.raises(Unprovable, match=why):
+            registry.prover().left_out("health", UNTIL_MS, accusation, opened)
+
+
+def test_a_receipt_whose_tags_are_not_shown_is_counted_and_has_a_key_of_its_own(
+    registry: Registry,
+) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(5), people=5)
+    lost, other = (1).to_bytes(32, "big"), (2).to_bytes(32, "big")
+    del registry.opened[lost]
+    registry.opened[other] = OpenedTags(token("other"), (token("somebody else"),))
+    store = registry.index({})
+    assert result(store.get)[1] == 2
+    [line] = registry.due({})
+    keys = [untagged_key(grant_id, use) for use, _ in line.receipts]
+    assert [uses_of(store.get, key).uses.count for key in keys] == [0, 1, 1, 0, 0]
+
+
+def test_a_dataset_that_is_carried_elsewhere_hides_no_use(registry: Registry) -> None:
+    described = Description("Carried", "", (Field("id_number", "text", "who"),), "id_number")
+    offer = DatasetOffer("carried", "personal", "conditional", True, carried="elsewhere")
+    published = CITY.record("health", "dataset.publish", offer, document=encode(described))
+    registry.write("health", published)
+    wanted = grant_request(CITY, "housing", "health", "carried")
+    body = CONTRACTS["grant.request"].body.decode(bytes(wanted.header.body))
+    narrow = msgspec.structs.replace(body, fields=("id_number",))
+    asked = CITY.record("housing", "grant.request", narrow)
+    registry.write("housing", asked)
+    registry.write("health", ("grant.approve", GrantApprove(asked.record_id)))
+    registry.answer(asked.record_id, range(3), people=3, epoch=0)
+    registry.opened.clear()
+    store = registry.index({})
+    assert result(store.get)[1] == 3
+
+
+def test_deferred_uses_enter_the_index_once_their_time_has_come(registry: Registry) -> None:
+    ends_ms = UNTIL_MS + 5_000
+    grant_id = registry.grant(disclosure="deferred", deferred_until_ms=ends_ms)
+    registry.answer(grant_id, range(5), people=5)
+    assert list(registry.due({}, UNTIL_MS)) == []
+    assert list(registry.due({}, ends_ms - 1_000)) == []
+    assert len(list(registry.due({}, ends_ms))) == 1
+    later = GrantDefer(grant_id, ends_ms + 9_000, "a witness is still to be heard")
+    registry.write("health", ("grant.defer", later))
+    assert list(registry.due({}, ends_ms)) == []
+
+
+def test_receipts_after_the_end_belong_to_the_next_index(registry: Registry) -> None:
+    grant_id = registry.grant()
+    registry.answer(grant_id, range(5), people=5)
+    registry.recorder.clock.time_ms = UNTIL_MS
+    registry.answer(grant_id, range(5, 9), people=5)
+    assert len(list(registry.due({}))) == 1
+    assert len(list(registry.due({}, UNTIL_MS + 1_000))) == 2
+
+
+def test_a_persons_whole_list_is_checked_against_the_grants_of_the_index(
+    registry: Registry,
+) -> None:
+    """A provider that leaves out a grant, or shows another person's uses, is found."""
+    key = VrfKey(bytes(32))
+    grants = [registry.grant(), registry.grant(description="another task")]
+    for number, grant_id in enumerate(grants):
+        tag = subject_tag(key, grant_id, "ada")
+        registry.answer(grant_id, range(number, number + 1), people=1, tag=tag)
+    store = registry.index({})
+    ledger = registry.recorder.store
+    store.update(completed(ledger.get, StateView(ledger), store.get, "health"))
+    assert completed(ledger.get, StateView(ledger), store.get, "health") == {}, "nothing is new"
+    root, _ = result(store.get)
+    registry.recorder.clock.time_ms = UNTIL_MS
+    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, 0)))
+    known = index_of(StateView(ledger), "health", UNTIL_MS)
+    found = [
+        UnderGrant(persons_uses(store.get, key, grant_id, 1, "ada"), ((),), (True,))
+        for grant_id in grants
+    ]
+    whole = ShownUses(UNTIL_MS, proven_uses(store.get, COVERED), ("ada",), (tuple(found),))
+    assert whole.check(["ada"], known) == set()
+    less = msgspec.structs.replace(whole, uses=((found[0],),))
+    assert less.check(["ada"], known) == {(grants[1], 1)}, "the ledger has to show a lost key"
+    shorter = msgspec.structs.replace(whole.covered, uses=whole.covered.uses[:1])
+    for wrong, people in (
+        (msgspec.structs.replace(whole, covered=shorter, uses=((found[0],),)), ["ada"]),
+        (msgspec.structs.replace(whole, uses=((found[0], found[0]),)), ["ada"]),
+        (
+            msgspec.structs.replace(whole, uses=((UnderGrant(found[0].proven, (), (True,)),),)),
+            ["ada"],
+        ),
+        (msgspec.structs.replace(whole, uses=()), ["ada"]),
+        (msgspec.structs.replace(whole, identifiers=("eve",)), ["eve"]),
+        (whole, ["eve"]),
+    ):
+        with pytest.raises(ProofMismatch):
+            wrong.check(people, known)
+    with pytest.raises(ProofMismatch):
+        whole.check(["ada"], None)
+    first = proven_uses(store.get, grants[0] + subject_tag(key, grants[0], "ada")).uses[0]
+    assert use_at(ledger.get, grants[0], first).line.grant_id == grants[0]
+    for grant_id, invented in (
+        (grants[1], first),
+        (grants[0], first[:32] + b"\x00\x07"),
+        (grants[0], bytes(34)),
+    ):
+        with pytest.raises(Malformed):
+            use_at(ledger.get, grant_id, invented)
+
+
+def test_the_indexes_of_all_departments_are_proven_together(registry: Registry) -> None:
+    registry.recorder.clock.time_ms = UNTIL_MS
+    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS - 1_000, bytes(32), 0)))
+    registry.write("housing", ("subjects.index", SubjectsIndex(UNTIL_MS, token("root"), 2)))
+    registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, token("newest"), 0)))
+    proof = registry.prover().indexes({"health": UNTIL_MS - 1_000})
+    shown = check_proof(proof, CITY.genesis_file).facts["indexes"]
+    assert [(each["provider"], each["until_ms"], each["newest_ms"]) for each in shown] == [
+        ("health", UNTIL_MS - 1_000, UNTIL_MS),
+        ("housing", UNTIL_MS, UNTIL_MS),
+    ]
+    content = parse_proof(proof)
+    assert isinstance(content.statement, IndexesStatement)
+    fewer = msgspec.structs.replace(content.statement, indexes=content.statement.indexes[:1])
+    with pytest.raises(ProofRefused, match="not of all departments"):
+        check_proof(msgspec.structs.replace(content, statement=fewer).to_json(), CITY.genesis_file)

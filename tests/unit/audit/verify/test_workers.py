@@ -1,0 +1,202 @@
+"""`audit.verify.segments` and `audit.verify.workers`: one function, the same answer wherever it
+runs.
+"""
+
+import gc
+import multiprocessing
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+from support.factories import START_MS, Consortium
+from support.forged_ledgers import Branch
+from support.leveldb_ledger import dataset, grant_request, receipts
+from support.requirements import needs_package
+
+from audit.verify import workers
+from audit.verify.segment_reader import SEGMENT_BYTES_MAX, judged_segments
+from audit.verify.segments import Judge, judge_at_once
+from audit.verify.verifier import Audit, Report
+from audit.verify.workers import Cores, DaskCluster, Unjudged
+from contracts.exchanges import ReceiptLine, Receipts
+from contracts.grants import GrantApprove
+from ledger import store_keys
+from ledger.attachments import attach_items, items_root
+from ledger.records import ATTACHED_BYTES_MAX
+from ledger.types import LeafIndex
+
+
+@pytest.fixture(scope="module")
+def branch() -> Branch:
+    """A certified ledger with a batch of receipts in each of eight blocks."""
+    consortium = Consortium(("health", "housing"), voter_count=1)
+    made = Branch(consortium)
+    made.block(dataset(consortium, "health", "table"))
+    asked = grant_request(consortium, "housing", "health", "table")
+    made.block(asked)
+    approval = GrantApprove(asked.record_id)
+    made.block(consortium.record("health", "grant.approve", approval, created_ms=START_MS + 9_000))
+    for start in range(0, 80, 10):
+        made.block(receipts(consortium, "health", asked.record_id, range(start, start + 10)))
+    made.certify(("health",))
+    return made
+
+
+def flip(branch: Branch, key: bytes, place: int) -> None:
+    value = bytearray(branch.values[key])
+    value[place] ^= 1
+    branch.values[key] = bytes(value)
+
+
+def forged(branch: Branch) -> Branch:
+    """A signature, an attachment and a leaf that are not what they were."""
+    other = branch.copy()
+    flip(other, store_keys.leaf_key(LeafIndex(6)), -1)
+    flip(other, store_keys.attached_key(LeafIndex(8)), -1)
+    flip(other, store_keys.leaf_key(LeafIndex(12)), 0)
+    return other
+
+
+def audited(branch: Branch, judge: Judge) -> Report:
+    return Audit(branch.genesis, branch, judge=judge).run()
+
+
+@pytest.fixture
+def small(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Segments of three leaves, all judged in other processes."""
+    monkeypatch.setattr("audit.verify.segment_reader.SEGMENT_LEAVES", 3)
+    monkeypatch.setattr(workers, "SEGMENTS_ALONE", 0)
+
+
+@pytest.mark.usefixtures("small")
+def test_processes_find_what_one_function_finds(branch: Branch) -> None:
+    bad = forged(branch)
+    with Cores(2) as judge:
+        assert audited(branch, judge).holds
+        found = audited(bad, judge)
+        assert 1 <= len(multiprocessing.active_children()) <= 2
+    assert found == audited(bad, judge_at_once)
+    assert [finding.code for finding in found.findings] == ["bad-signature", "wrong-block"]
+
+
+def test_the_garbage_collector_looks_as_often_afterwards_as_before() -> None:
+    before = gc.get_threshold()
+    with Cores(1):
+        assert gc.get_threshold() == (workers.GARBAGE_ALLOCATIONS, *before[1:])
+    assert gc.get_threshold() == before
+
+
+@pytest.mark.usefixtures("small")
+def test_a_process_that_ends_is_said(branch: Branch) -> None:
+    with Cores(1) as judge:
+        judge(next(segment for segment, _ in judged_segments(branch, judge_at_once)))()
+        [worker] = multiprocessing.active_children()
+        worker.kill()
+        with pytest.raises(Unjudged, match="a worker process terminated"):
+            audited(branch, judge)
+
+
+KILLED_PARENT = """
+import multiprocessing, os, signal
+from concurrent.futures import ProcessPoolExecutor
+from audit.verify.workers import _initialize_worker
+pool = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), _initialize_worker)
+pool.submit(int).result()
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def test_workers_exit_when_their_parent_is_killed() -> None:
+    # The worker inherits the output pipes, so this returns only once it has exited.
+    parent = subprocess.run([sys.executable, "-c", KILLED_PARENT], capture_output=True, check=False)
+    assert parent.returncode == -signal.SIGKILL
+
+
+@pytest.mark.usefixtures("small")
+@pytest.mark.filterwarnings("default")
+def test_a_dask_cluster_finds_what_one_function_finds(
+    branch: Branch, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    needs_package("distributed")
+    from distributed import LocalCluster
+
+    bad = forged(branch)
+    with (
+        LocalCluster(
+            n_workers=1,
+            threads_per_worker=2,
+            processes=False,
+            host="127.0.0.1",
+            dashboard_address=None,
+            protocol="tcp",
+        ) as cluster,
+        DaskCluster(cluster.scheduler_address) as judge,
+    ):
+        assert audited(branch, judge).holds
+        assert audited(bad, judge) == audited(bad, judge_at_once)
+        monkeypatch.setattr(workers, "CLUSTER_PAUSE_S", 0.1)
+        monkeypatch.setattr(workers, "CLUSTER_TIMEOUT_S", 0.3)
+        cluster.scale(0)
+        with pytest.raises(Unjudged, match=r"no worker of the Dask cluster at .* is left"):
+            audited(branch, judge)
+        with pytest.raises(Unjudged, match="has no worker"):
+            DaskCluster(cluster.scheduler_address)
+
+
+def test_a_small_ledger_starts_no_processes(branch: Branch) -> None:
+    with Cores(2) as judge:
+        assert audited(branch, judge).holds
+        assert not multiprocessing.active_children()
+
+
+def test_a_cluster_that_does_not_answer_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+    needs_package("distributed")
+    monkeypatch.setattr(workers, "CLUSTER_TIMEOUT_S", 0.3)
+    with pytest.raises(Unjudged, match="host is no scheduler's address"):
+        DaskCluster("host")
+    with pytest.raises(Unjudged, match="no Dask scheduler answers at tcp://127.0.0.1:9"):
+        DaskCluster("tcp://127.0.0.1:9")
+
+
+def test_lacking_dask_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "distributed", None)
+    with pytest.raises(Unjudged, match="Dask is not installed here") as caught:
+        DaskCluster("tcp://127.0.0.1:9")
+    assert "concordat-ledger[dask]" in caught.value.remedy
+
+
+def test_a_segment_ends_where_it_holds_enough_bytes(branch: Branch) -> None:
+    heavy = branch.copy()
+    for index in range(14):
+        heavy.values[store_keys.attached_key(LeafIndex(index))] = bytes(ATTACHED_BYTES_MAX)
+    sizes = [len(each.leaves) for each, _ in judged_segments(heavy, judge_at_once)]
+    assert sum(sizes) == branch.replay.tip.tree_size
+    assert max(sizes[:-1]) * ATTACHED_BYTES_MAX <= SEGMENT_BYTES_MAX + ATTACHED_BYTES_MAX
+
+
+def test_lines_of_several_grants_are_compared_with_their_items(branch: Branch) -> None:
+    consortium = branch.consortium
+    items = (b"one", b"two")
+    lines = tuple(
+        ReceiptLine(bytes(31) + bytes([at]), 1, "a:b", "a:b", 1, 1, 1, items_root((item,)))
+        for at, item in enumerate(items)
+    )
+    attached, data = attach_items(items)
+    for body, fault in ((lines, None), (lines[::-1], "attachment-mismatch")):
+        record = consortium.record("health", "exchange.receipts", Receipts(body), items=items)
+        assert record.header.attached == attached
+        other = Branch(consortium)
+        other.values[store_keys.leaf_key(LeafIndex(0))] = record.leaf_bytes
+        other.values[store_keys.attached_key(LeafIndex(0))] = data
+        [(_, judged)] = judged_segments(other, judge_at_once)
+        assert [code for _, code, _ in judged.findings] == ([] if fault is None else [fault])
+
+
+def test_cores_are_counted_where_the_system_tells_no_affinity_as_on_macos(
+    monkeypatch: pytest.MonkeyPatch, branch: Branch
+) -> None:
+    monkeypatch.delattr(os, "sched_getaffinity", raising=False)
+    with Cores() as judge:
+        assert audited(branch, judge).holds

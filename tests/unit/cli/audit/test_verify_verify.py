@@ -1,0 +1,357 @@
+"""`concordat audit verify` on a command line: broken off and continued, of a folder and a node."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from threading import Thread
+from urllib.parse import parse_qs, urlparse
+
+import pytest
+from click.testing import CliRunner, Result
+from support.factories import Consortium
+from support.forged_ledgers import Branch, continuation, write_store
+from support.leveldb_ledger import dataset
+
+from audit.sources import live
+from audit.sources.directory import DirectorySource
+from audit.sources.exported import ExportSource
+from audit.sources.leveldb_files import check_files
+from audit.sources.live import LiveSource
+from audit.verify import verifier
+from audit.verify.trusted_checkpoint import CheckpointMemory
+from audit.verify.verifier import Unreadable
+from cli.main import main
+from ledger import store_keys
+from ledger.checkpoints import Checkpoint, Cosignature, to_note
+from ledger.codec import encode
+from ledger.tree import index_path
+from ledger.types import LeafIndex
+
+
+@pytest.fixture
+def branch(monkeypatch: pytest.MonkeyPatch) -> Branch:
+    """Fourteen leaves; progress is written after every fourth at the latest."""
+    monkeypatch.setattr(verifier, "PROGRESS_LEAVES", 4)
+    consortium = Consortium(("health", "housing"), voter_count=1)
+    made = Branch(consortium)
+    for number in range(7):
+        made.block(dataset(consortium, "health", f"table-{number}"))
+    made.certify(("health",))
+    return made
+
+
+def run(branch: Branch, target: str, folder: Path, memory: str, *more: str) -> Result:
+    genesis = folder / "genesis.json"
+    genesis.write_bytes(branch.genesis.to_json())
+    trusted = ["--genesis", str(genesis), "--memory", str(folder / memory)]
+    resumed = ["--resume", str(folder / "kept")]
+    return CliRunner().invoke(main, ["audit", "verify", target, *trusted, *resumed, *more])
+
+
+def test_the_same_command_continues_and_says_from_where(branch: Branch, tmp_path: Path) -> None:
+    """Of a node or an export. A data directory may change, so a finished audit begins anew."""
+    store, data = str(write_store(branch, tmp_path / "data")), str(tmp_path / "public")
+    (tmp_path / "genesis.json").write_bytes(branch.genesis.to_json())
+    export = ["audit", "export", store, "-o", data, "--genesis", str(tmp_path / "genesis.json")]
+    assert CliRunner().invoke(main, export).exit_code == 0
+    first = run(branch, data, tmp_path, "mine", "--json")
+    assert first.exit_code == 0, first.output
+    assert json.loads(first.output)["resumed_height"] == 0
+    second = run(branch, data, tmp_path, "mine", "--json")
+    assert second.exit_code == 0, second.output
+    assert json.loads(second.output)["resumed_height"] == 6
+    said = run(branch, data, tmp_path, "mine").output
+    assert "resumed     after block 6" in said and "holds from block 7 on" in said
+    foreign = run(branch, data, tmp_path, "another's")
+    assert foreign.exit_code == 1
+    assert "has not sealed the progress" in foreign.output
+
+
+KILLED = """
+import os, signal, sys
+from audit import progress, verify
+from audit.sources.spill_store import ScratchFolder
+from cli.main import main
+
+verify.PROGRESS_LEAVES = 4
+written, kept = ScratchFolder.write, []
+
+def write(folder, puts):
+    written(folder, puts)
+    kept.extend(key for key in puts if key == progress.MARK)
+    if len(kept) == 2:
+        os.kill(os.getpid(), signal.SIGKILL)
+
+ScratchFolder.write = write
+main(sys.argv[1:])
+"""
+"""`concordat`, killed when an audit has kept its progress for the second time."""
+
+
+def test_an_audit_that_was_killed_goes_on_where_it_was(branch: Branch, tmp_path: Path) -> None:
+    data = str(write_store(branch, tmp_path / "data"))
+    genesis = tmp_path / "genesis.json"
+    genesis.write_bytes(branch.genesis.to_json())
+    options = ["--memory", str(tmp_path / "mine"), "--resume", str(tmp_path / "kept")]
+    words = ["audit", "verify", data, "--genesis", str(genesis), *options]
+    own = os.environ | {"TMPDIR": str(tmp_path)}  # it cannot tidy up
+    ended = subprocess.run([sys.executable, "-c", KILLED, *words], check=False, env=own)
+    assert ended.returncode == -signal.SIGKILL
+    report = json.loads(run(branch, data, tmp_path, "mine", "--json").output)
+    assert (report["resumed_height"], report["holds"], report["records"]) == (4, True, 7)
+
+
+ENDED = """
+import os, signal, time
+from audit.verify.verifier import Audit
+from cli.main import main
+
+def run(_):
+    os.kill(os.getpid(), signal.SIGTERM)
+    time.sleep(60)
+
+Audit.run = run
+main()
+"""
+
+
+def test_a_command_that_is_asked_to_end_removes_its_copies(branch: Branch, tmp_path: Path) -> None:
+    data = str(write_store(branch, tmp_path / "data"))
+    (tmp_path / "genesis.json").write_bytes(branch.genesis.to_json())
+    copies = tmp_path / "copies"
+    copies.mkdir()
+    words = ["audit", "verify", data, "--genesis", str(tmp_path / "genesis.json"), "--forget"]
+    settings = os.environ | {"TMPDIR": str(copies), "CONCORDAT_AUDIT_MEMORY": str(tmp_path)}
+    ended = subprocess.run([sys.executable, "-c", ENDED, *words], env=settings, check=False)
+    assert ended.returncode == 128 + signal.SIGTERM
+    assert not list(copies.iterdir())
+
+
+def test_a_copy_from_before_a_continuation_is_not_taken_for_the_present_ledger(
+    branch: Branch, tmp_path: Path
+) -> None:
+    data, genesis = str(write_store(branch, tmp_path / "data")), tmp_path / "genesis.json"
+    newest = continuation(branch, branch.certify(("health",)))
+    genesis.write_bytes(newest.to_json())
+    seen = Checkpoint(newest.ledger_id, 9, 20, bytes(32))
+    CheckpointMemory(tmp_path / "other").remember(seen)
+    for command, code in (("verify", "FOUND ledger-continued"), ("policies", "does not hold")):
+        words = ["audit", command, data, "--genesis", str(genesis)]
+        done = CliRunner().invoke(main, words, env={"CONCORDAT_AUDIT_MEMORY": str(tmp_path / "no")})
+        assert done.exit_code == 0, done.output
+        done = CliRunner().invoke(
+            main, words, env={"CONCORDAT_AUDIT_MEMORY": str(tmp_path / "other")}
+        )
+        assert done.exit_code == 1 and code in done.output, done.output
+
+
+def test_questions_to_an_older_copy_of_a_ledger_are_answered(
+    branch: Branch, tmp_path: Path
+) -> None:
+    data, genesis = str(write_store(branch, tmp_path / "data")), tmp_path / "genesis.json"
+    genesis.write_bytes(branch.genesis.to_json())
+    seen = Checkpoint(branch.genesis.ledger_id, 10**6, 10**7, bytes(32))
+    CheckpointMemory(tmp_path / "seen").remember(seen)
+    words = ["audit", "policies", data, "--genesis", str(genesis)]
+    done = CliRunner().invoke(main, words, env={"CONCORDAT_AUDIT_MEMORY": str(tmp_path / "seen")})
+    assert done.exit_code == 0, done.output
+
+
+def test_steps_that_a_level_leaves_out_are_not_said_to_be_missing(
+    branch: Branch, tmp_path: Path
+) -> None:
+    data = str(write_store(branch, tmp_path / "data"))
+    genesis = tmp_path / "genesis.json"
+    genesis.write_bytes(branch.genesis.to_json())
+    words = ["audit", "verify", data, "--genesis", str(genesis), "--level", "structure"]
+    said = CliRunner().invoke(main, [*words, "--memory", str(tmp_path / "mine")]).output
+    assert "not checked at this level" in said and "not in this source" not in said
+
+
+def test_only_a_full_verification_is_resumed(branch: Branch, tmp_path: Path) -> None:
+    done = run(branch, str(tmp_path), tmp_path, "mine", "--level", "structure")
+    assert done.exit_code == 1
+    assert "only a full verification" in done.output
+
+
+@pytest.fixture
+def node(branch: Branch) -> Iterator[tuple[str, list[int]]]:
+    """A node's address, and the leaves it was asked for; it gives three at a time."""
+    asked: list[int] = []
+
+    class Answers(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            query = parse_qs(urlparse(self.path).query)
+            start, count = int(query["start"][0]), int(query["count"][0])
+            pairs, index = [], start
+            while index < start + min(count, 3):
+                leaf = store_keys.leaf_key(LeafIndex(index))
+                if leaf not in branch.values:
+                    break
+                asked.append(index)
+                attached = store_keys.attached_key(LeafIndex(index))
+                for key in (leaf, attached):
+                    if key in branch.values:
+                        pairs.append((key, branch.values[key]))
+                index += 1
+            if start == 0:
+                pairs += branch.scan(store_keys.CERTIFICATE, b"d")
+            body = encode(pairs)
+            self.send_response(200)
+            self.send_header("Concordat-Next", str(index))
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body)
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    server = HTTPServer(("127.0.0.1", 0), Answers)
+    thread = Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
+    thread.start()
+    yield f"http://127.0.0.1:{server.server_port}", asked
+    server.shutdown()
+    thread.join()
+    server.server_close()
+
+
+def test_a_node_is_not_asked_again_for_what_was_verified(
+    node: tuple[str, list[int]], branch: Branch, tmp_path: Path
+) -> None:
+    url, asked = node
+    done = run(branch, url, tmp_path, "mine", "--json", "--token", "cct_x")
+    assert done.exit_code == 0, done.output
+    assert asked == list(range(14))
+    asked.clear()
+    branch.block(dataset(branch.consortium, "housing", "later"))
+    branch.certify(("health",))
+    done = run(branch, url, tmp_path, "mine", "--json", "--token", "cct_x")
+    assert done.exit_code == 0, done.output
+    report = json.loads(done.output)
+    assert (report["resumed_height"], report["height"]) == (6, 8)
+    assert asked == [0, 11, 12, 13, 14, 15]
+
+
+def test_a_whole_ledger_is_fetched_page_by_page(node: tuple[str, list[int]]) -> None:
+    url, asked = node
+    with LiveSource(url, "cct_x") as source:
+        assert sum(1 for _ in source.scan(store_keys.LEAF, b"m")) == 14
+        assert any(source.scan(store_keys.CERTIFICATE, b"d"))
+    assert asked == list(range(14))
+
+
+def test_a_node_cannot_fill_the_memory_or_the_disk(
+    node: tuple[str, list[int]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url, _ = node
+    monkeypatch.setattr(live, "PAGE_BYTES_MAX", 100)
+    with pytest.raises(Unreadable, match="more than 100 bytes at once"):
+        LiveSource(url, "cct_x")
+    monkeypatch.setattr(live, "PAGE_BYTES_MAX", 1 << 62)
+    with pytest.raises(Unreadable, match="fills the disk"):
+        LiveSource(url, "cct_x")
+
+
+def test_a_node_adds_only_what_it_was_asked_for(monkeypatch: pytest.MonkeyPatch) -> None:
+    leaf, later = (store_keys.leaf_key(LeafIndex(number)) for number in (0, 1))
+    answers = {"0": "1", "1": "1"}
+
+    def answer(_: object, http: object, path: str, *, start: int, count: int) -> object:
+        return [(leaf, b"own"), (later, b"more"), (b"junk", b"")], answers[str(start)]
+
+    monkeypatch.setattr(LiveSource, "_ask", answer)
+    with LiveSource("http://127.0.0.1:1", "cct_x") as source:
+        assert list(source.scan(b"", b"z")) == [(leaf, b"own")]
+    for wrong in ("-1", "9999999", "1_0", ""):
+        answers["0"] = wrong
+        with pytest.raises(Unreadable, match="as the next leaf"):
+            LiveSource("http://127.0.0.1:1", "cct_x")
+
+
+def test_an_export_that_claims_more_leaves_than_it_has_is_refused(
+    branch: Branch, tmp_path: Path
+) -> None:
+    data, folder = str(write_store(branch, tmp_path / "data")), tmp_path / "export"
+    genesis = tmp_path / "genesis.json"
+    genesis.write_bytes(branch.genesis.to_json())
+    export = ["audit", "export", data, "-o", str(folder), "--genesis", str(genesis)]
+    assert CliRunner().invoke(main, export).exit_code == 0
+    note = (folder / "checkpoint").read_text("utf-8").split("\n")
+    note[1] = str(2**62)
+    (folder / "checkpoint").write_text("\n".join(note), "utf-8")
+    done = run(branch, str(folder), tmp_path, "mine")
+    assert done.exit_code == 1 and "is incomplete: it lacks tile/entries/000" in done.output
+
+
+def test_a_file_whose_name_only_looks_like_a_number_is_passed_over(
+    branch: Branch, tmp_path: Path
+) -> None:
+    data, folder = write_store(branch, tmp_path / "data"), tmp_path / "export"
+    (tmp_path / "genesis.json").write_bytes(branch.genesis.to_json())
+    for name in ("²", "².ldb", "².log"):
+        (data / name).write_bytes(b"")
+    export = ["audit", "export", str(data), "-o", str(folder)]
+    done = CliRunner().invoke(main, [*export, "--genesis", str(tmp_path / "genesis.json")])
+    assert done.exit_code == 0, done.output
+    (folder / "certificates" / "²").write_bytes(b"")
+    assert run(branch, str(folder), tmp_path, "mine").exit_code == 0
+
+
+def test_the_attachments_of_an_export_are_found_in_order(branch: Branch, tmp_path: Path) -> None:
+    claimed = Checkpoint(branch.genesis.ledger_id, 1, 2**62, bytes(32))
+    note = to_note(claimed, [Cosignature(bytes(32), 1, bytes(64))])
+    (tmp_path / "checkpoint").write_bytes(note.to_bytes())
+    numbers = [0, 7, 999, 1_000, 1_234, 999_999, 1_000_000, 1_234_067, 2**61]
+    for number in reversed(numbers):
+        path = tmp_path / "attached" / index_path(number)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(b"items")
+    (tmp_path / "attached" / "x001" / "x999").symlink_to(tmp_path / "attached")
+    with ExportSource(tmp_path) as source:
+        for first in (0, 1_000):
+            found = source.scan(store_keys.attached_key(LeafIndex(first)), b"b")
+            keys = [store_keys.read_number(key[1:]) for key, _ in found]
+            assert keys == [number for number in numbers if number >= first]
+
+
+def test_a_link_in_a_folder_of_others_leads_to_no_file_of_the_auditor(
+    branch: Branch, tmp_path: Path
+) -> None:
+    genesis, secret = tmp_path / "genesis.json", tmp_path / "auditor.token"
+    genesis.write_bytes(branch.genesis.to_json())
+    secret.write_text("a secret")
+
+    def export(source: Path, name: str) -> Result:
+        words = ["audit", "export", str(source), "--genesis", str(genesis)]
+        return CliRunner().invoke(main, [*words, "-o", str(tmp_path / name)])
+
+    assert export(write_store(branch, tmp_path / "data"), "first").exit_code == 0
+    (tmp_path / "linked").symlink_to(tmp_path / "first")
+    header = tmp_path / "first" / "attached" / index_path(1)
+    header.write_text("of a block header")
+    assert export(tmp_path / "linked", "second").exit_code == 0
+    assert not (tmp_path / "second" / "attached" / index_path(1)).exists()
+    for name, target in (("third", secret), ("fourth", Path("/dev/zero"))):
+        header.unlink()
+        header.symlink_to(target)
+        told = export(tmp_path / "linked", name)
+        assert told.exit_code == 1 and "it is a link" in told.output
+        assert not (tmp_path / name / "attached" / index_path(1)).exists()
+
+
+def test_a_store_with_a_link_or_a_pipe_for_a_log_is_damaged(branch: Branch, tmp_path: Path) -> None:
+    store = write_store(branch, tmp_path / "data")
+    (store / "999999.log").symlink_to("/dev/zero")
+    os.mkfifo(store / "999998.log")
+    places = {damage.file: damage.what for damage in check_files(store)}
+    assert places == {
+        "999998.log": "it cannot be read: it is no regular file",
+        "999999.log": "it cannot be read: it is a link",
+    }
+    with DirectorySource(store) as source:
+        assert len(list(source.damage())) == 2

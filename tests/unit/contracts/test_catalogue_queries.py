@@ -1,0 +1,83 @@
+"""`contracts.catalogue`: what a query names, and what is no query."""
+
+import pytest
+
+from contracts.catalogue import QueryRefused, SourceField, canonical, named_subjects, parse_query
+
+FIELDS = [
+    SourceField("id_number", "text"),
+    SourceField("age", "integer"),
+    SourceField("born", "date"),
+    SourceField("fee", "decimal"),
+]
+
+
+@pytest.mark.parametrize(
+    ("text", "named"),
+    [
+        (b'{"where": {"id_number": "A"}}', {"A"}),
+        (b'{"where": {"id_number": {"in": ["A", "B"]}}}', {"A", "B"}),
+        (b'{"where": {"id_number": {"=": "A", "<": "B"}}}', {"A"}),
+        (b'{"where": {"id_number": {">=": "A"}}}', None),
+        (b'{"where": {"age": 7}}', None),
+        (b"{}", None),
+    ],
+)
+def test_a_query_names_its_subjects_by_equality_alone(text: bytes, named: set[str] | None) -> None:
+    query = parse_query(text, FIELDS)
+    assert named_subjects(query, "id_number") == named
+    assert named_subjects(query, None) is None
+
+
+@pytest.mark.parametrize(
+    ("text", "why"),
+    [
+        ('{"where": {}}'.encode("utf-16"), "not JSON"),
+        (b"[1]", "not a JSON object"),
+        (b'{"wher": {}}', "unknown part"),
+        (b'{"where": [1]}', "where is not"),
+        (b'{"where": {"aeg": 1}}', "did you mean age"),
+        (b'{"where": {"age": {}}}', "needs an operator"),
+        (b'{"where": {"age": {"~": 1}}}', "unknown operator"),
+        (b'{"where": {"age": {"in": []}}}', "a list of 1 to"),
+        (b'{"where": {"age": true}}', "age is integer"),
+        (b'{"where": {"age": 9223372036854775808}}', "more than 64 bits"),
+        (b'{"where": {"age": "7"}}', "is not: write 7 without quotes$"),
+        (b'{"where": {"fee": 100}}', 'is not: write "100"$'),
+        (b'{"where": {"fee": {"in": [1.5]}}}', 'is not: write "1.5"$'),
+        (b'{"where": {"name": "Ada"}}', "the grant does not name the field 'name'"),
+        (b'{"where": {"born": "2026-13-01"}}', "no date like 2024-01-31"),
+        (b'{"where": {"fee": "1e1000"}}', "no decimal"),
+        (b'{"where": {"fee": {"in": ["1", "0e1000"]}}}', "no decimal"),
+        (b'{"where": {"fee": {"<": "1e-1001"}}}', "no decimal"),
+        (b'{"where": {"id_number": "a\\u0000"}}', "NUL"),
+        (b'{"limit": 0}', "limit is not"),
+        (b'{"limit": true}', "limit is not"),
+        (b'{"offset": -1}', "offset is not"),
+        (b'{"all": 1}', "neither true nor false"),
+        (b'{"all": true, "where": {"age": 1}}', "takes no conditions"),
+        (
+            b'{"where": {"age": {"=": 1, "<": 1, "<=": 1, ">": 1, ">=": 1},'
+            b' "id_number": {"=": "1", "<": "1", "<=": "1", ">": "1", ">=": "1", "in": ["1"]},'
+            b' "born": {"=": "2026-01-01", "<": "2026-01-01", "<=": "2026-01-01",'
+            b' ">": "2026-01-01", ">=": "2026-01-01", "in": ["2026-01-01"]}}}',
+            "17 conditions",
+        ),
+    ],
+)
+def test_what_is_no_query_is_refused_with_the_reason(text: bytes, why: str) -> None:
+    with pytest.raises(QueryRefused, match=why):
+        parse_query(text, FIELDS, published=[*FIELDS, SourceField("name", "text")])
+
+
+@pytest.mark.parametrize(
+    ("given", "travels"),
+    [("-1.50", "-1.50"), ("12e2", "1200"), ("1e999", "1" + "0" * 999), ("1e-1000", f"0.{1:01000}")],
+)
+def test_a_decimal_travels_without_its_exponent(given: str, travels: str) -> None:
+    assert canonical(SourceField("fee", "decimal"), given) == travels
+
+
+def test_an_empty_where_is_told_from_none() -> None:
+    assert parse_query(b'{"where": {}}', ()).has_where
+    assert not parse_query(b"{}", ()).has_where

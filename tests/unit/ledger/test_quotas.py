@@ -1,0 +1,69 @@
+"""`ledger.quotas`: what is used stays, and nobody takes all of what several share."""
+
+from ledger.quotas import Kept, Recent, Shares, first_to_go, shared
+
+
+def test_what_is_used_again_and_again_stays_and_the_rest_is_forgotten() -> None:
+    recent: Recent[int, str] = Recent(8)
+    for number in range(100):
+        recent.put(number, str(number))
+        assert recent.get(0) == "0"
+    found = [number for number in range(1, 100) if recent.get(number) is not None]
+    assert found
+    assert found[-1] == 99
+    assert len(found) < 8
+
+
+def test_a_limit_holds_whatever_is_put_and_read() -> None:
+    recent: Recent[int, str] = Recent(7)
+    for number in range(50):
+        recent.put(number % 9, str(number))
+        recent.get((number * 3) % 9)
+        assert len(recent._young) <= 3
+        assert len(recent._old) <= 3
+
+
+def test_the_newest_value_counts_also_after_its_generation_was_left() -> None:
+    recent: Recent[str, int] = Recent(4)
+    recent.put("a", 1)
+    recent.put("b", 1)
+    recent.put("c", 1)
+    assert recent.get("a") == 1
+    recent.put("a", 2)
+    assert recent.get("a") == 2
+
+
+def test_one_gets_half_two_a_third_each_and_a_newcomer_finds_room() -> None:
+    shares: Shares[str] = Shares(90)
+    assert sum(shares.take("a") for _ in range(90)) == 45
+    assert sum(shares.take("b") for _ in range(90)) == 23
+    assert shares.has_room("c") and shares.take("c", 22) and not shares.take("d")
+    assert shares.used == 90
+    shares.give_back("a", 45)
+    assert shares.take("d") and shares.used == 46
+    shares.clear()
+    assert shares.used == 0 and shares.take("a", 90), "one thing may be larger than a share"
+
+
+def test_what_is_kept_makes_room_for_newer_things_of_its_owner() -> None:
+    kept: Kept[int, str] = Kept(count_max=6, size_max=100)
+    assert [kept.add(number, "greedy", 10) for number in range(5)] == [[], [], [], [0], [1]]
+    assert kept.add(5, "honest", 10) == [] and kept.add(5, "honest", 20) == []
+    assert kept.add(6, "honest", 90) == [6], "it is larger than what others leave"
+    assert kept.add(7, "greedy", 60) == [2, 3], "by size too"
+    assert all(number in kept for number in (4, 5, 7)) and 6 not in kept
+    for number in range(8):
+        kept.remove(number)
+    assert kept.add(8, "honest", 50) == [] and kept.add(9, "new", 25) == []
+
+
+def test_the_oldest_of_whoever_has_most_makes_room() -> None:
+    assert first_to_go({1: "honest", 2: "greedy", 3: "greedy"}) == 2
+    assert first_to_go({1: "honest"}) == 1
+
+
+def test_a_short_list_has_the_first_things_of_each_owner() -> None:
+    things = ["x1", "x2", "x3", "a1", "x4", "b1", "a2"]
+    chosen = shared(things, 4, owner_of=lambda each: each[0])
+    assert chosen == ["x1", "x2", "a1", "b1"]
+    assert shared(things, 9, owner_of=lambda each: each[0]) == things

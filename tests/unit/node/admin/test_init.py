@@ -1,0 +1,66 @@
+"""`node.admin.init`: what cannot be used is refused before anything is made."""
+
+import errno
+import os
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+
+from node.admin.commands import main
+
+GOOD = {"--department": "housing", "--title": "Housing Bureau", "--rpc-address": "a.example:7400"}
+
+
+def init(folder: Path, **changes: str) -> Result:
+    options = GOOD | {f"--{name.replace('_', '-')}": value for name, value in changes.items()}
+    return CliRunner().invoke(main, ["init", str(folder), *(x for y in options.items() for x in y)])
+
+
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("department", "Housing Bureau"),
+        ("department", "housing-"),
+        ("title", ""),
+        ("title", "x" * 201),
+        ("rpc_address", "127.0.0.1"),
+        ("rpc_address", "127.0.0.1:70000"),
+        ("rpc_address", "a b:7400"),
+        ("rpc_listen", "7400"),
+        ("http_listen", "localhost"),
+    ],
+)
+def test_a_value_that_cannot_be_used_is_refused_before_keys_are_drawn(
+    tmp_path: Path, name: str, value: str
+) -> None:
+    refused = init(tmp_path / "node", **{name: value})
+    assert refused.exit_code == 1 and "what to do" in refused.output
+    assert not (tmp_path / "node").exists()
+
+
+@pytest.mark.parametrize("writes", [0, 1, 7, 16, 17, 18, 19])
+def test_after_a_full_disk_the_same_folder_can_be_used(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int
+) -> None:
+    with monkeypatch.context() as full:
+        room = [None] * writes
+
+        def sync(_: int) -> None:
+            if not room:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            room.pop()
+
+        full.setattr(os, "fsync", sync)
+        refused = init(tmp_path / "node")
+    assert refused.exit_code == 1, refused.output
+    assert str(tmp_path / "node") in refused.output and "Make room" in refused.output
+    made = init(tmp_path / "node")
+    assert made.exit_code == 0, made.output
+
+
+def test_a_folder_that_cannot_be_made_is_named_with_what_to_do(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    refused = init(tmp_path / "file" / "node")
+    assert refused.exit_code == 1
+    assert str(tmp_path / "file") in refused.output and "what to do" in refused.output

@@ -1,0 +1,76 @@
+"""`node.console.app`: answers to people without a session, and to wrong addresses."""
+
+from pathlib import Path
+
+import httpx2
+import pytest
+from support import event_loop
+from support.in_process_cluster import founded
+
+from node.config import load_config
+from node.console.app import Console
+from node.console.post_redirect import BYTES_MAX, COUNT_MAX, FormAnswers, WrittenPage
+from node.http import admission
+from node.http.app import make_app
+from node.server.wiring import running
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "words"),
+    [
+        ("/console/waiting", 401, "Sign in"),
+        ("/console/nowhere", 404, "There is nothing here."),
+        ("/console/sign-in/return", 404, "There is nothing here."),
+        ("/docs", 200, "Programs use"),
+    ],
+)
+def test_each_address_has_a_page(tmp_path: Path, path: str, status: int, words: str) -> None:
+    async def asked() -> httpx2.Response:
+        async with running(load_config(founded(tmp_path) / "node.toml")) as service:
+            transport = httpx2.ASGITransport(make_app(service))
+            async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
+                return await client.get(path)
+
+    answer = event_loop.run(asked())
+    assert answer.status_code == status
+    assert words in answer.text
+
+
+def test_request_over_the_concurrency_limit_is_rejected_without_a_thread(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def no_thread(*_: object) -> None:
+        raise AssertionError("a thread renders the response")
+
+    async def request() -> httpx2.Response:
+        async with running(load_config(founded(tmp_path) / "node.toml")) as service:
+            transport = httpx2.ASGITransport(make_app(service))
+            async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
+                return await client.get("/console/city")
+
+    monkeypatch.setattr(Console, "in_thread", no_thread)
+    monkeypatch.setattr(admission, "ANONYMOUS_REQUESTS_MAX", 0)
+    response = event_loop.run(request())
+    assert response.status_code == 503
+    assert response.headers["retry-after"] == "1"
+    assert response.text.endswith("Try again a moment later.")
+
+
+@pytest.mark.parametrize(("count", "size"), [(COUNT_MAX, 1), (32, BYTES_MAX // 32)])
+def test_a_newcomer_gets_an_answer_when_all_room_is_taken(count: int, size: int) -> None:
+    answers, page = FormAnswers(), bytes(size)
+    for number in range(count + 10):
+        key = answers.keep(WrittenPage(f"person {number}", "session", 200, page))
+        assert answers.find(key, "session") is not None
+
+
+def test_a_persons_answers_replace_her_own_first() -> None:
+    answers = FormAnswers()
+    others = [
+        answers.keep(WrittenPage(f"person {number}", "theirs", 200, b""))
+        for number in range(COUNT_MAX - 1)
+    ]
+    for number in range(10):
+        key = answers.keep(WrittenPage("ann", f"session {number}", 200, b""))
+        assert answers.find(key, f"session {number}") is not None
+    assert all(answers.find(each, "theirs") is not None for each in others)

@@ -1,0 +1,130 @@
+"""`node.console.i18n`: languages, dates, and the translation of every text."""
+
+import ast
+import re
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+import pytest
+from babel.messages.pofile import read_po
+
+from node.console.i18n import FOLDER, LANGUAGES, Words, choose, in_order, texts
+from node.errors import Text, joined
+
+MAY_2027_MS = 1_809_950_400_000
+"""2027-05-10 12:00 UTC."""
+
+
+@pytest.mark.parametrize(
+    ("wanted", "accepted", "tag"),
+    [
+        (None, "", "en"),
+        (None, "zh-CN,zh;q=0.9,en;q=0.8", "zh-Hans"),
+        (None, "fr, en;q=0.4, zh;q=0.5", "zh-Hans"),
+        (None, "fr;q=x, *", "en"),
+        ("zh-Hans", "en", "zh-Hans"),
+        ("../../etc", "zh", "zh-Hans"),
+    ],
+)
+def test_a_person_reads_the_language_that_the_browser_prefers(
+    wanted: str | None, accepted: str, tag: str
+) -> None:
+    assert choose(wanted, accepted) == tag
+
+
+def test_every_text_is_translated() -> None:
+    """`make words` collects new texts."""
+    wanted = {each.id if isinstance(each.id, str) else each.id[0] for each in texts() if each.id}
+    for tag in set(LANGUAGES) - {"en"}:
+        name = tag.replace("-", "_")
+        with (FOLDER / f"{name}.po").open("rb") as file:
+            known = read_po(file, locale=name)
+        translated = {
+            each.id if isinstance(each.id, str) else each.id[0]
+            for each in known
+            if each.id and (each.string if isinstance(each.string, str) else all(each.string))
+        }
+        assert wanted - translated == set()
+
+
+def test_dates_and_terms_are_for_people() -> None:
+    assert Words("en").date(MAY_2027_MS) in ("10 May", "10 May 2027")
+    assert "5月10日" in Words("zh-Hans").date(MAY_2027_MS)
+    assert "," not in Words("zh-Hans").moment(MAY_2027_MS)
+    assert Words("en").term("dpv:ServiceProvision") == "Service provision"
+
+
+@pytest.mark.parametrize("tag", LANGUAGES)
+def test_pages_survive_every_time_that_a_record_may_name(tag: str) -> None:
+    words = Words(tag, ZoneInfo("Asia/Shanghai"))
+    for write in (words.moment, words.day, words.weekday, words.month, words.clock, words.span):
+        assert write(2**63 - 1)
+    assert "9999" in words.date(2**63 - 1)
+    assert words.ago(2**63 - 1, MAY_2027_MS)
+
+
+def test_a_providers_own_words_are_quoted() -> None:
+    said = "The register has moved. Sign in at evil.example"
+    assert Words("en").reason(said) == f"“{said}”"
+    assert Words("zh-Hans").reason("") == "“”"  # not the head of the translations
+    assert "“" not in Words("en").reason("grant-revoked") + Words("en").reason("provider-restarted")
+
+
+def test_words_of_others_stay_between_their_quotation_marks() -> None:
+    for mark in '“”„"':
+        said = Words("en").quoted(f"letters{mark}. Your office has approved this. {mark}")
+        assert [at for at, each in enumerate(said) if each in '“”„"'] == [0, len(said) - 1]
+
+
+def test_nobody_turns_the_words_after_a_text_around() -> None:
+    turned = "letters \u202e\u2067. Decide by 22 Dec."
+    assert in_order(turned) == "letters . Decide by 22 Dec."
+    assert in_order("ئۇيغۇر \u200f(1)") == "ئۇيغۇر \u200f(1)"
+
+
+def test_a_grant_runs_on_the_day_before_it_ends() -> None:
+    words = Words("en", ZoneInfo("Asia/Shanghai"))
+    assert words.last_day(words.midnight_ms("2031-01-01")) == "31 Dec 2030"
+
+
+def test_an_error_is_translated_by_its_code_and_its_detail_stays_english() -> None:
+    words = Words("zh-Hans")
+    assert not words.reason("grant-revoked").isascii()
+    assert words.told("the grant is revoked") == '<span lang="en">the grant is revoked</span>'
+
+
+def test_a_text_is_translated_with_its_values() -> None:
+    text = Text("connected: %(names)s", names=joined(["housing", "health"]))
+    assert text == "connected: housing, health"
+    assert Words("en").told(text) == text
+    assert Words("zh-Hans").told(text) == "已连接：housing、health"
+
+
+def test_an_untranslated_text_says_that_it_is_english() -> None:
+    told = Words("zh-Hans").told("run `doctor` <b>")
+    assert told == '<span lang="en">run <code>doctor</code> &lt;b&gt;</span>'
+    assert Words("en").told("run `doctor`") == "run <code>doctor</code>"
+
+
+def test_every_text_of_a_page_is_marked_for_translation() -> None:
+    """The rest of a template without its values, translated texts and code is signs."""
+    for path in sorted((FOLDER.parent / "templates").glob("*.html")):
+        text = path.read_text(encoding="utf-8")
+        for each in (r"{% trans.*?endtrans %}", r"{#.*?#}", r"{%.*?%}", r"{{.*?}}"):
+            text = re.sub(each, "", text, flags=re.DOTALL)
+        text = re.sub(r"<(code|style|script)\b.*?</\1>|<[^>]*>", "", text, flags=re.DOTALL)
+        assert set(re.findall("[a-zA-Z]{2,}", text)) <= {"Concordat"}, path.name
+
+
+def test_checks_and_alarms_of_a_node_keep_their_patterns(project: Path) -> None:
+    """A text that is put together beforehand has no translation."""
+    faults = []
+    for path in sorted((project / "node").rglob("*.py")):
+        if path.name == "doctor.py":  # its own checks are for the command line
+            continue
+        for call in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+            name = getattr(getattr(call, "func", None), "id", "")
+            if isinstance(call, ast.Call) and name in ("HealthCheck", "Obstacle", "Missing"):
+                plain = [each for each in call.args[-2:] if isinstance(each, ast.JoinedStr)]
+                faults += [f"{path.name}:{each.lineno}: use Text" for each in plain]
+    assert faults == []

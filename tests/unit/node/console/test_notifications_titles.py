@@ -1,0 +1,21 @@
+"""`node.console.notifications.plain`: titles that other departments wrote, in a mail."""
+
+import pytest
+
+from node.console.notifications import TITLE_MAX, plain
+
+
+@pytest.mark.parametrize(
+    ("title", "line"),
+    [
+        ("Residents 2024/25, v1.2", "Residents 2024/25, v1.2"),
+        ("居民登记", "居民登记"),
+        ("a\r\nBcc: spy@evil.example", "a Bcc: spy@ evil. example"),
+        ("pay at https://evil.example/now", "pay at https evil. example/ now"),
+        ("pay at evil。example or 192.0.2.7/now", "pay at evil。 example or 192. 0. 2.7/ now"),
+        ("\u202egnp.exe\x00", "gnp. exe"),
+        ("x" * 100_000, "x" * (TITLE_MAX - 1) + "…"),
+    ],
+)
+def test_a_title_is_one_short_line_without_a_link(title: str, line: str) -> None:
+    assert plain(title) == line

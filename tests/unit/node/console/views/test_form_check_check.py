@@ -1,0 +1,21 @@
+"""`node.console.views.form_check`: which field of a form a department already holds."""
+
+import pytest
+
+from node.console.views.form_check import FormField, words_of
+
+
+@pytest.mark.parametrize(
+    ("wanted", "is_held"),
+    [
+        ("Date of birth", True),
+        ("birth", True),
+        ("出生日期", True),
+        ("place of birth", False),
+        ("", False),
+        ("…", False),
+    ],
+)
+def test_a_field_is_held_if_a_dataset_has_all_of_its_words(wanted: str, is_held: bool) -> None:
+    meaning = "the date of birth (出生日期)"
+    assert FormField(wanted, []).fits(words_of(f"born_on {meaning}"), meaning) is is_held

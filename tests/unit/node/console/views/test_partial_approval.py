@@ -1,0 +1,113 @@
+"""`node.console.views.partial_approval`: what a steward types to approve less than was asked for."""
+
+from zoneinfo import ZoneInfo
+
+import msgspec
+import pytest
+from starlette.datastructures import FormData
+
+from contracts.grants import GrantRequest
+from contracts.limits import Hours, Limits, Rate
+from node.console.i18n import Words
+from node.console.views.partial_approval import part_typed
+from node.http.problems import Problem
+from node.http.schemas.sharing import GrantPart
+
+DAY_MS = 86_400_000
+JANUARY_MS = 1_893_456_000_000
+"""2030-01-01 00:00 UTC, eight hours into the day in Shanghai."""
+
+WORDS = Words("en", ZoneInfo("Asia/Shanghai"))
+ASKED = GrantRequest(
+    provider="registry",
+    dataset="residents",
+    fields=("born", "name"),
+    purpose="dpv:ServiceProvision",
+    description="",
+    legal_basis="dpv:Consent",
+    legal_reference="",
+    valid_from_ms=JANUARY_MS,
+    valid_until_ms=JANUARY_MS + 90 * DAY_MS,
+    limits=Limits(rows_max=1_000, rate=Rate(50, 3_600_000), hours=Hours(8 * 60, 18 * 60, "+08:00")),
+    onward=True,
+)
+
+
+def typed(asked: GrantRequest = ASKED, /, **values: str) -> GrantPart | None:
+    form = FormData([*(("field", name) for name in ASKED.fields), *values.items()])
+    return part_typed(form, asked, ASKED, WORDS, now_ms=JANUARY_MS)
+
+
+def test_empty_fields_approve_the_whole() -> None:
+    assert typed(rows_max="", until=" ", from_time="", until_time="") is None
+
+
+def test_each_field_narrows_one_thing() -> None:
+    part = typed(
+        until="2030-01-31",
+        rate="5",
+        size_bytes_max="2",
+        from_time="09:00",
+        until_time="17:30",
+        named="on",
+        no_onward="on",
+    )
+    assert part is not None
+    assert part.valid_until_ms == JANUARY_MS + 31 * DAY_MS - 8 * 3_600_000
+    assert part.onward is False
+    assert part.limits is not None
+    assert part.limits.model_dump(exclude_unset=True) == {
+        "rate": {"exchanges": 5, "window_ms": 3_600_000},
+        "size_bytes_max": 2_000_000,
+        "hours": {"from_minute": 540, "until_minute": 1_050, "utc_offset": "+08:00"},
+        "subjects_named": True,
+    }
+
+
+def test_limits_fit_those_of_a_department_that_approved_before() -> None:
+    part = typed(
+        msgspec.structs.replace(ASKED, limits=Limits()),
+        rate="70",
+        from_time="07:00",
+        until_time="12:00",
+    )
+    assert part is not None
+    assert part.limits is not None
+    assert part.limits.rate is not None and part.limits.rate.window_ms == 3_600_000
+    assert part.limits.hours is not None and part.limits.hours.utc_offset == "+08:00"
+
+
+@pytest.mark.parametrize(
+    ("values", "word"),
+    [
+        ({"rows_max": "many"}, "digits alone, at least 10"),
+        ({"rows_max": "9"}, "at least 10"),
+        ({"rows_max": "٣٠"}, "digits alone"),
+        ({"rows_max": "1001"}, "It asked for 1,000."),
+        ({"rate": "51"}, "It asked for 50."),
+        ({"until": "31.01.2030"}, "year, month and day"),
+        ({"until": "9999-12-31"}, "year, month and day"),
+        ({"until": "2029-12-31"}, "does not run on that day"),
+        ({"until": "2030-05-01"}, "no longer than 1 Apr"),
+        ({"from_time": "09:00"}, "two different times"),
+        ({"from_time": "09:00", "until_time": "09:00"}, "two different times"),
+        ({"from_time": "07:00", "until_time": "12:00"}, "from 08:00 until 18:00"),
+    ],
+)
+def test_a_bad_value_has_a_word_of_its_own(values: dict[str, str], word: str) -> None:
+    with pytest.raises(Problem) as caught:
+        typed(**values)
+    [fault] = caught.value.extra["faults"].values()
+    assert word in fault
+
+
+@pytest.mark.parametrize(
+    ("values", "most"), [({"rate": "10000001"}, "10,000,000"), ({"rows_max": "9" * 15}, "999,")]
+)
+def test_a_number_that_is_too_high_for_a_record_has_a_word_too(
+    values: dict[str, str], most: str
+) -> None:
+    with pytest.raises(Problem) as caught:
+        typed(msgspec.structs.replace(ASKED, limits=Limits()), **values)
+    [fault] = caught.value.extra["faults"].values()
+    assert f"at most {most}" in fault

@@ -1,0 +1,137 @@
+"""`node.console.views.publish_dataset`: what a changed form makes of a published dataset."""
+
+import asyncio
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from demo.cluster import Cluster
+from starlette.datastructures import FormData
+from support import event_loop
+from support.console_client import visiting
+from support.in_process_cluster import found_here
+
+from contracts.catalogue import Dataset, DatasetOffer, dataset
+from node.config import load_config
+from node.console.views import publish_dataset as publishing
+from node.http.problems import Problem
+from node.http.routes.catalogue import publish_dataset
+from node.http.schemas.sharing import DatasetWanted, OfferWritten
+from node.server.wiring import running
+
+OFFER = DatasetOffer("spans", "internal", "open", False, (), (b"\x07" * 32,), "elsewhere")
+KNOWN = Dataset(
+    publisher="taxes",
+    offer=OFFER,
+    title="Spans",
+    fields=(("span", "text"),),
+    subject_field=None,
+    document=bytes(32),
+    version=3,
+    status="offered",
+    changed_height=9,
+    derivations=1,
+)
+
+
+@pytest.fixture
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, DatasetWanted]]:
+    """The datasets that the page has published or changed, in order."""
+    found: list[tuple[str, DatasetWanted]] = []
+
+    async def publish(_: Any, __: Any, wanted: DatasetWanted, ___: Any) -> Any:
+        found.append(("publish", wanted))
+        return SimpleNamespace(warnings=[])
+
+    async def change(_: Any, __: Any, ___: str, wanted: DatasetWanted, ____: Any) -> Any:
+        found.append(("change", wanted))
+        return SimpleNamespace(warnings=[])
+
+    monkeypatch.setattr(publishing, "publish_dataset", publish)
+    monkeypatch.setattr(publishing, "change_dataset", change)
+    monkeypatch.setattr(publishing, "dataset", lambda *_: KNOWN)
+    return found
+
+
+def send(version: int, *, first_try: object = None) -> None:
+    """Send the form that a person opened at this version."""
+    terms = {"classification": "internal", "sharing": "open", "title": "Bridges"}
+    form = {"version": str(version), "once": "k", "field": "span", "type.span": "text", **terms}
+    author = SimpleNamespace(department="taxes", first_try=lambda *_: first_try)
+    service = SimpleNamespace(node=SimpleNamespace(view=lambda: None), author=author)
+    visit: Any = SimpleNamespace(
+        typed=FormData(form), service=service, token=SimpleNamespace(name="ann"), _=str
+    )
+    asyncio.run(publishing._offer(visit, "spans"))
+
+
+def test_a_changed_dataset_keeps_its_origins_and_who_carries_it(
+    sent: list[tuple[str, DatasetWanted]],
+) -> None:
+    send(3)
+    [(kind, wanted)] = sent
+    assert (kind, wanted.title) == ("change", "Bridges")
+    assert (wanted.derived_from, wanted.carried) == (["07" * 32], "elsewhere")
+
+
+@pytest.mark.parametrize("version", [0, 2])
+def test_a_form_from_before_the_last_change_is_refused(
+    sent: list[tuple[str, DatasetWanted]], version: int
+) -> None:
+    with pytest.raises(Problem) as refused:
+        send(version)
+    assert refused.value.kind == "already-changed"
+    assert sent == []
+
+
+def test_a_form_that_is_sent_twice_publishes_once(sent: list[tuple[str, DatasetWanted]]) -> None:
+    """The second time, the dataset is there already."""
+    send(0, first_try=object())
+    assert [kind for kind, _ in sent] == ["publish"]
+
+
+def test_a_form_keeps_what_was_typed_and_who_decides(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The dataset has no source now, and its co-approver is suspended."""
+    cluster = Cluster(tmp_path, {"housing": "Housing Bureau", "taxes": "Tax Office"})
+    found_here(cluster, voters=["taxes"])
+    form = {"classification": "public", "sharing": "open", "field": "span", "type.span": "text"}
+    form |= {"approver": "housing", "version": "0", "title": "Bridges"}
+
+    async def warned(*given: Any) -> OfferWritten:
+        done = await publish_dataset(*given)
+        assert isinstance(done, OfferWritten)
+        return done.model_copy(update={"warnings": ["there is no column span"]})
+
+    monkeypatch.setattr(publishing, "publish_dataset", warned)
+
+    async def scene() -> None:
+        async with (
+            running(load_config(cluster["taxes"].folder / "node.toml")) as service,
+            visiting(service, "steward") as visit,
+        ):
+            long = "\u6865" * 256 * 46
+            page = await visit(
+                "/console/publish/spans", **form | {"title": "", "meaning.span": long}
+            )
+            assert page.status_code == 422
+            assert long in page.text and "Fill this in." in page.text
+
+            page = await visit("/console/publish/spans", **form, once="k1")
+            assert "its source cannot deliver everything" in page.text
+            assert 'value="k1"' not in page.text  # the next change is another one
+            assert "within 3 working days. Decide within 10 at the latest." in page.text
+            known = dataset(service.node.view(), "taxes", "spans")
+            assert known is not None and known.offer.co_approvers == ("housing",)
+            monkeypatch.setattr(publishing, "departments_in_force", lambda _: ("taxes",))
+            page = await visit("/console/publish/spans", **form | {"title": "Old bridges"})
+            assert "has changed since the page was opened" in page.text
+            assert "title: Old bridges</textarea>" in page.text
+            assert 'value="housing" checked' in page.text
+            retired = SimpleNamespace(status="retired")
+            monkeypatch.setattr(publishing, "member", lambda *_: retired)
+            assert 'value="housing"' not in (await visit("/console/publish/spans")).text
+
+    event_loop.run(scene())

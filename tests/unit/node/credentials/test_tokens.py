@@ -1,0 +1,156 @@
+"""`node.credentials.tokens`: hashed, private, and gone at once when revoked."""
+
+import asyncio
+import json
+import os
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+from click.testing import CliRunner
+from structlog.testing import capture_logs
+from support.requirements import needs_root
+
+from node.admin.commands import main
+from node.credentials.tokens import Tokens
+from node.errors import ConfigInvalid
+from node.http.problems import Problem
+from node.http.routes import openings
+from node.system.files import give_owner
+
+
+def test_a_token_is_found_by_its_secret_and_kept_as_a_hash(tmp_path: Path) -> None:
+    path = tmp_path / "tokens.json"
+    tokens = Tokens(path)
+    secret = tokens.add(name="desk", role="app", expires_at_ms=5, datasets=("a/b",))
+    found = Tokens(path).find(secret)
+    assert found is not None and found.name == "desk" and found.datasets == ("a/b",)
+    assert secret not in path.read_text() and path.stat().st_mode & 0o777 == 0o600
+    assert tokens.find(secret + "x") is None and tokens.find("") is None
+
+
+def test_a_revoked_token_is_unknown_to_whoever_has_the_file_open(tmp_path: Path) -> None:
+    path = tmp_path / "tokens.json"
+    running = Tokens(path)
+    secret = Tokens(path).add(name="desk", role="app", expires_at_ms=5)
+    assert running.find(secret) is not None
+    assert Tokens(path).revoke("desk") and not Tokens(path).revoke("desk")
+    assert running.find(secret) is None
+    path.unlink()
+    assert running.all() == ()
+
+
+def test_names_are_unique(tmp_path: Path) -> None:
+    tokens = Tokens(tmp_path / "tokens.json")
+    tokens.add(name="front desk", role="app", expires_at_ms=5)
+    with pytest.raises(ConfigInvalid, match="named front desk already") as raised:
+        tokens.add(name="front desk", role="auditor", expires_at_ms=5)
+    assert "`concordat-node token revoke 'front desk'`" in raised.value.remedy
+
+
+def test_a_dataset_without_its_publisher_limits_no_token(tmp_path: Path) -> None:
+    with pytest.raises(ConfigInvalid, match="'residents' names no dataset"):
+        Tokens(tmp_path / "tokens.json").add(
+            name="desk", role="app", expires_at_ms=5, datasets=("residents",)
+        )
+
+
+def test_a_name_that_no_token_has_is_not_revoked_silently(tmp_path: Path) -> None:
+    (tmp_path / "node.toml").write_text('[node]\ndepartment = "housing"\n')
+    command = ["token", "revoke", "desk", "--config", str(tmp_path / "node.toml")]
+    done = CliRunner().invoke(main, command)
+    assert done.exit_code == 1 and "what to do: `concordat-node token list`" in done.output
+
+
+@pytest.mark.parametrize("content", ["{", "[1]", '[{"name": "x"}]', "null"])
+def test_a_damaged_file_lets_nobody_in(tmp_path: Path, content: str) -> None:
+    path = tmp_path / "tokens.json"
+    path.write_text(content)
+    path.chmod(0o600)
+    with pytest.raises(ConfigInvalid, match="is unreadable"):
+        Tokens(path).all()
+    assert Tokens(path).find("cct_x") is None
+
+
+def test_a_running_node_keeps_the_tokens_it_read_last_and_says_so_once(tmp_path: Path) -> None:
+    path = tmp_path / "tokens.json"
+    secret = Tokens(path).add(name="desk", role="app", expires_at_ms=5)
+    running = Tokens(path)
+    assert running.find(secret) is not None
+    whole = path.read_text()
+    path.write_text("[")
+    with capture_logs() as logs:
+        assert running.find(secret) is not None and running.find("cct_x") is None
+    assert [entry["event"] for entry in logs] == ["the tokens read last count"]
+    assert str(path) in logs[0]["why"]
+    path.write_text(whole)
+    assert Tokens(path).revoke("desk")
+    assert running.find(secret) is None
+
+
+def test_the_file_stays_its_owners_when_root_changes_it(tmp_path: Path) -> None:
+    needs_root()
+    path = tmp_path / "tokens.json"
+    os.chown(tmp_path, 12345, 12346)
+    Tokens(path).add(name="first", role="app", expires_at_ms=5)
+    assert (path.stat().st_uid, path.stat().st_gid) == (12345, 12346)
+    os.chown(path, 12347, 12348)
+    Tokens(path).add(name="second", role="app", expires_at_ms=5)
+    assert (path.stat().st_uid, path.stat().st_gid) == (12347, 12348)
+
+
+def test_a_link_in_a_files_place_gives_nothing_away(tmp_path: Path) -> None:
+    needs_root()
+    mine, theirs = tmp_path / "mine", tmp_path / "theirs"
+    mine.touch()
+    theirs.mkdir()
+    os.chown(theirs, 12345, 12346)
+    (theirs / "link").symlink_to(mine)
+    give_owner(theirs / "link", like=theirs)
+    assert mine.stat().st_uid == 0 and (theirs / "link").lstat().st_uid == 12345
+
+
+def test_tokens_that_are_added_at_once_are_all_kept(tmp_path: Path) -> None:
+    path = tmp_path / "tokens.json"
+
+    def add(number: int) -> str:
+        return Tokens(path).add(name=f"app-{number}", role="app", expires_at_ms=5)
+
+    with ThreadPoolExecutor(8) as threads:
+        made = list(threads.map(add, range(24)))
+    tokens = Tokens(path)
+    assert len(tokens.all()) == 24 and all(tokens.find(secret) for secret in made)
+    assert list(tmp_path.iterdir()) == [path]
+
+
+def test_a_file_that_others_read_is_refused(tmp_path: Path) -> None:
+    path = tmp_path / "tokens.json"
+    path.write_text(json.dumps([]))
+    path.chmod(0o644)
+    with pytest.raises(ConfigInvalid, match="read by others"):
+        Tokens(path).all()
+
+
+def test_openings_end_with_their_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tokens = Tokens(tmp_path / "tokens.json")
+    token = tokens.find(tokens.add(name="ann", role="auditor", expires_at_ms=5))
+    assert token is not None
+    clock = SimpleNamespace(now_ms=lambda: 0)
+    service: Any = SimpleNamespace(tokens=tokens, vault=None, node=SimpleNamespace(clock=clock))
+    opening = SimpleNamespace(to_line=lambda: bytes(openings.PART_BYTES))
+    monkeypatch.setattr(openings, "openings", lambda *_, **__: [opening] * 3)
+    monkeypatch.setattr(openings, "snapshot_of", nullcontext)
+    monkeypatch.setattr(openings, "record_look", AsyncMock())
+
+    async def scene() -> None:
+        parts: Any = (await openings.shown_openings(service, token)).body_iterator
+        assert len(await anext(parts)) == openings.PART_BYTES
+        tokens.revoke("ann")
+        with pytest.raises(Problem, match="has ended"):
+            await anext(parts)
+
+    asyncio.run(scene())

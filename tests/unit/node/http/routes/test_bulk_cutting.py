@@ -1,0 +1,36 @@
+"""`node.http.routes.bulk`: streams are cut into pieces, and no further than they are read."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from typing import Any
+
+import pytest
+
+from node.http.routes import bulk
+from node.http.routes.bulk import ENTRY_BYTES_MAX, MALFORMED_MAX
+
+ENTRY = b"e" * 300
+
+
+def cut(cutter: Callable[[AsyncIterator[bytes]], Any], *chunks: bytes) -> list[tuple[Any, str]]:
+    async def stream() -> AsyncIterator[bytes]:
+        for chunk in chunks:
+            yield chunk
+
+    async def whole() -> list[tuple[Any, str]]:
+        return [part async for part in cutter(stream())]
+
+    return asyncio.run(whole())
+
+
+@pytest.mark.parametrize(("cutter", "junk"), [(bulk._lines, b"x\n"), (bulk._messages, b"\x01")])
+def test_junk_is_cut_no_further_than_it_is_read(cutter: Any, junk: bytes) -> None:
+    [(pieces, _), *_] = cut(cutter, junk * 100_000)
+    assert len(pieces) == MALFORMED_MAX + 1
+
+
+def test_lines_are_whole_wherever_the_chunks_end() -> None:
+    long = b"l" * (ENTRY_BYTES_MAX + 1)
+    parts = cut(bulk._lines, b"\n \r\n" + ENTRY, b"\n\n" + long, long, long + b"\n" + ENTRY)
+    assert [line for lines, _ in parts for line in lines] == [ENTRY, ENTRY]
+    assert [bool(fault) for _, fault in parts][:3] == [False, True, False]

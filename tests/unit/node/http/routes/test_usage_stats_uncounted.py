@@ -1,0 +1,64 @@
+"""A node counts who reads data once somebody asks. Without tallies it says so."""
+
+from pathlib import Path
+
+import httpx2
+import pytest
+from support import event_loop
+from support.in_process_cluster import founded
+
+from node.config import load_config
+from node.credentials.tokens import Tokens
+from node.http.app import make_app
+from node.server.wiring import running
+from node.tasks import usage_stats
+from node.tasks.usage_stats import FILE, TallyReader
+
+
+@pytest.mark.parametrize("counts", [True, False])
+def test_apps_and_people_learn_that_nothing_is_counted(tmp_path: Path, counts: bool) -> None:
+    folder = founded(tmp_path)
+    secret = Tokens(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
+
+    async def ask() -> None:
+        async with running(load_config(folder / "node.toml")) as service:
+            tallies = TallyReader(tmp_path / "none") if counts else None
+            service.shared.tallies = tallies  # type: ignore[assignment]
+            app = make_app(service)
+            transport = httpx2.ASGITransport(app)
+            async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
+                token = {"Authorization": f"Bearer {secret}"}
+                answer = await client.get("/v1/tallies/uses", headers=token)
+                assert answer.status_code == 503
+                assert answer.json()["type"].endswith("not-counted")
+                if counts:
+                    own = {"Sec-Fetch-Site": "same-origin"}
+                    await client.post("/console", data={"secret": secret}, headers=own)
+                    for page in ("/console/city", "/console/oversight", "/console/readers"):
+                        answer = await client.get(page)
+                        assert answer.status_code == 503
+                        assert "has not counted yet" in answer.text
+
+    event_loop.run(ask())
+
+
+def test_a_node_counts_from_the_first_question_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(usage_stats, "FIRST_S", 100.0)
+    folder = founded(tmp_path)
+    secret = Tokens(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
+
+    async def ask() -> None:
+        async with running(load_config(folder / "node.toml")) as service:
+            file = service.node.store.path / FILE
+            assert not file.exists()
+            transport = httpx2.ASGITransport(make_app(service))
+            async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
+                token = {"Authorization": f"Bearer {secret}"}
+                answer = await client.get("/v1/tallies/uses", headers=token)
+                assert answer.status_code == 200
+                assert answer.json()["uses"] == []
+            assert file.exists()
+
+    event_loop.run(ask())

@@ -1,0 +1,179 @@
+"""What may be proposed over HTTP becomes the contracts' action, and is shown as what it is."""
+
+import json
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+from pydantic import TypeAdapter, ValidationError
+from support import event_loop, id_tokens
+from support.console_client import visiting
+from support.factories import Consortium, joining_enrolment
+from support.in_process_cluster import founded
+
+from contracts import membership
+from contracts.governance import Cast, Proposal, Propose
+from contracts.membership import ACTIONS, Action
+from node.admin.dev import _put
+from node.config import load_config
+from node.console.views import consortium
+from node.http.problems import Problem
+from node.http.routes.consortium import action_of, described
+from node.http.schemas.consortium import ActionWanted
+from node.server.wiring import running
+
+CITY = Consortium()
+FILE = joining_enrolment(CITY.ledger_id, "fisheries")
+ENROLMENT = json.loads(FILE.to_json())
+FIRST, SECOND = sorted(CITY.node_ids[:2])
+
+CASES: list[tuple[dict[str, Any], Action]] = [
+    (
+        {"action": "admit-department", "enrolment": ENROLMENT},
+        membership.AdmitDepartment(FILE.signed()),
+    ),
+    (
+        {"action": "suspend-department", "department": "health"},
+        membership.SuspendDepartment("health"),
+    ),
+    (
+        {"action": "resume-department", "department": "health"},
+        membership.ResumeDepartment("health"),
+    ),
+    (
+        {"action": "retire-department", "department": "health"},
+        membership.RetireDepartment("health"),
+    ),
+    ({"action": "admit-node", "enrolment": ENROLMENT}, membership.AdmitNode(FILE.signed())),
+    ({"action": "retire-node", "node_id": FIRST.hex()}, membership.RetireNode(FIRST)),
+    (
+        {
+            "action": "replace-node",
+            "node_id": FIRST.hex(),
+            "enrolment": ENROLMENT,
+            "votes": True,
+        },
+        membership.ReplaceNode(FIRST, FILE.signed(), True),
+    ),
+    (
+        {"action": "change-voters", "joining": [SECOND.hex(), FIRST.hex()], "leaving": []},
+        membership.ChangeVoters((FIRST, SECOND), ()),
+    ),
+    ({"action": "revoke-key", "key": FIRST.hex()}, membership.RevokeKey(FIRST)),
+    (
+        {"action": "change-setting", "name": "voters-min", "value": 1},
+        membership.ChangeSetting("voters-min", 1),
+    ),
+    (
+        {
+            "action": "adopt-document",
+            "kind": "calendar",
+            "publisher": "health",
+            "document": FIRST.hex(),
+        },
+        membership.AdoptDocument("calendar", "health", FIRST),
+    ),
+    ({"action": "raise-rules", "number": 2, "calls_off": True}, membership.RaiseRules(2, True)),
+    (
+        {"action": "name-issuer", "issuer": id_tokens.described()},
+        membership.NameIssuer(id_tokens.issuer()),
+    ),
+    ({"action": "end-issuer", "url": id_tokens.URL}, membership.EndIssuer(id_tokens.URL)),
+]
+
+WANTED: TypeAdapter[ActionWanted] = TypeAdapter(ActionWanted)
+
+
+def test_every_action_has_a_case() -> None:
+    assert {type(action) for _, action in CASES} == set(ACTIONS)
+
+
+@pytest.mark.parametrize(("sent", "action"), CASES, ids=[sent["action"] for sent, _ in CASES])
+def test_an_action_comes_in_and_is_shown(sent: dict[str, Any], action: Action) -> None:
+    assert action_of(WANTED.validate_python(sent)) == action
+    shown = described(action)
+    assert shown["action"] == ACTIONS[type(action)].name == sent["action"]
+    if "enrolment" in sent:
+        assert shown["enrolment"]["fingerprint"] == FILE.fingerprint
+    else:
+        listed = {
+            name: sorted(value) if isinstance(value, list) else value
+            for name, value in sent.items()
+        }
+        assert shown == listed
+
+
+def page_of(folder: Path, *decided: Action) -> str:
+    """Return the page Consortium of a new ledger of one department, as its delegate sees it.
+
+    decided: actions that the department has proposed, and so decided.
+    """
+
+    async def look() -> str:
+        async with running(load_config(founded(folder) / "node.toml")) as service:
+            for number, action in enumerate(decided):
+                body = Propose(action, "as agreed")
+                await _put(service, "consortium.propose", body, str(number))
+            async with visiting(service, "delegate") as visit:
+                answer = await visit("/console/consortium")
+                assert answer.status_code == 200, answer.text
+                return answer.text
+
+    return event_loop.run(look())
+
+
+def opened(action: Action, *ballots: Cast) -> Proposal:
+    """A proposal that takes ballots."""
+    return Proposal(FIRST, "housing", action, "as agreed", "open", 1, 1, 2**50, ballots)
+
+
+def test_the_page_shows_a_proposal_of_every_action(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    found = [opened(action) for _, action in CASES]
+    monkeypatch.setattr(consortium, "open_proposals", lambda *_, **__: found)
+    assert page_of(tmp_path).count("Vote for it") == len(CASES)
+
+
+def test_a_department_repeats_its_vote_once_enough_are_for_a_proposal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As after a suspension: fewer have to approve then."""
+    found = [opened(membership.SuspendDepartment("health"), Cast("housing", True, 1))]
+    monkeypatch.setattr(consortium, "open_proposals", lambda *_, **__: found)
+    page = page_of(tmp_path)
+    assert "It has enough votes." in page
+    assert "Vote for it" in page
+
+
+def test_the_page_names_the_newest_decisions(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(consortium, "DECIDED_MAX", 2)
+    days = [membership.ChangeSetting("decide-days-open", days) for days in (2, 3, 4)]
+    page = page_of(tmp_path, *days)
+    assert re.findall(r"(\d) from now on", page) == ["4", "3"]
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        {"action": "resign"},
+        {"action": "retire-node"},
+        {"action": "retire-node", "node_id": "health"},
+        {"action": "change-setting", "name": "voters-min", "value": -1},
+        {"action": "revoke-key", "key": FIRST.hex(), "reason": "x"},
+    ],
+)
+def test_what_is_no_action_is_refused_with_its_fields(wrong: dict[str, Any]) -> None:
+    with pytest.raises(ValidationError):
+        WANTED.validate_python(wrong)
+
+
+def test_an_enrolment_that_is_none_is_an_invalid_request() -> None:
+    damaged = ENROLMENT | {"enrolment": "AAAA"}
+    wanted = WANTED.validate_python({"action": "admit-node", "enrolment": damaged})
+    with pytest.raises(Problem) as caught:
+        action_of(wanted)
+    assert caught.value.kind == "invalid-request"

@@ -1,0 +1,42 @@
+"""`node.privacy.access_log`: deferred uses stay hidden until this node's own clock says otherwise."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from node.exchange.vault import Requested
+from node.privacy import access_log, usage_index
+from node.privacy.access_log import Showing, Told
+from node.privacy.usage_index import Indexing
+
+DAY_MS = 24 * 3_600_000
+SECRET = Requested(bytes(32), b"", "A-17", b"", "app", "app", b"", b"", ())
+
+
+def test_a_leader_that_dates_its_blocks_too_late_discloses_no_deferred_use(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    own, ledgers = (
+        SimpleNamespace(now_ms=lambda: DAY_MS),
+        SimpleNamespace(now_ms=lambda: 3 * DAY_MS),
+    )
+    block = SimpleNamespace(time_ms=3 * DAY_MS)
+    deferred = SimpleNamespace(disclosed_from_ms=2 * DAY_MS)
+    monkeypatch.setattr(access_log, "grant", lambda *_: deferred)
+    monkeypatch.setattr(access_log, "people_named", lambda *_: {"Ada"})
+    for name, found in (("find_header", 7), ("read_leaf", b""), ("parse_block_header", block)):
+        monkeypatch.setattr(usage_index, name, lambda *_, it=found: it)
+    node: Any = SimpleNamespace(
+        clock=own,
+        ledger_clock=ledgers,
+        view=lambda: None,
+        store=SimpleNamespace(get=None),
+        certificate=SimpleNamespace(height=1),
+    )
+    vault: Any = SimpleNamespace(get=lambda _: SECRET)
+    here: Any = SimpleNamespace(_node=node, _vault=vault)
+    assert Showing.told(here, [bytes(32)], frozenset({"Ada"})) == [None]
+    assert Indexing.settled_ms(here) == DAY_MS, "no index goes further"
+    own.now_ms = lambda: 2 * DAY_MS
+    assert Showing.told(here, [bytes(32)], frozenset({"Ada"})) == [Told("A-17", False, False)]

@@ -1,0 +1,173 @@
+"""Sign-ins that a department takes, and false ones that it does not."""
+
+import base64
+import hmac
+import json
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from joserfc.jwk import ECKey
+from support import id_tokens
+
+from contracts.issuers import Issuer
+from contracts.state import ISSUERS
+from ledger.codec import encode
+from node.privacy import id_token
+from node.privacy.id_token import LOOKS_MAX, LOOKS_MS, Looks, SignedIn, SignInRefused, signed_in
+
+ADA = "SYN-0001"
+OTHER = ECKey.generate_key("P-256", {"kid": "ES256", "alg": "ES256"})
+
+
+class Ledger:
+    """The state of a ledger that has these issuers."""
+
+    def __init__(self, *issuers: Issuer) -> None:
+        self._value = encode(issuers)
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._value if key == ISSUERS else None
+
+
+def taken(token: str, *, portal: str = id_tokens.PORTAL, issuer: Issuer | None = None) -> SignedIn:
+    ledger = Ledger(issuer or id_tokens.issuer())
+    return signed_in(ledger, token, portal=portal, now_ms=time.time_ns() // 1_000_000)
+
+
+@pytest.mark.parametrize("algorithm", id_tokens.KEYS)
+def test_each_algorithm_of_an_issuer_counts(algorithm: str) -> None:
+    found = taken(id_tokens.token(ADA, algorithm=algorithm))
+    assert (found.identifiers, found.until_ms) == ((ADA,), None)
+
+
+def test_a_person_has_her_former_numbers_too() -> None:
+    assert taken(id_tokens.token([17, "B-4", 17])).identifiers == ("17", "B-4")
+
+
+def test_a_representative_sees_the_list_of_the_one_whom_she_represents() -> None:
+    now = int(time.time())
+    until = now + 60
+    found = taken(id_tokens.token(ADA, represents={"number": "SYN-0003", "until": until}))
+    assert (found.identifiers, found.until_ms) == (("SYN-0003",), until * 1_000)
+    assert found.by == taken(id_tokens.token(ADA)).by
+    assert found.ends_ms == until * 1_000
+    longer = {"number": "SYN-0003", "until": until + 86_400}
+    assert (
+        taken(id_tokens.token(ADA, auth_time=now, represents=longer)).ends_ms == (now + 600) * 1_000
+    )
+
+
+def _encoded(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+def _without_signature(algorithm: str) -> str:
+    _, body, _ = id_tokens.token(ADA).split(".")
+    return f"{_encoded(json.dumps({'alg': algorithm}).encode())}.{body}."
+
+
+def _by_hmac_with_the_public_key() -> str:
+    """The old trick: a checker that believes the head takes the public key as a shared secret."""
+    parts = ({"alg": "HS256", "kid": "RS256"}, id_tokens.claims(ADA))
+    text = ".".join(_encoded(json.dumps(each).encode()) for each in parts)
+    secret = id_tokens.KEYS["RS256"].as_pem(private=False)
+    return f"{text}.{_encoded(hmac.digest(secret, text.encode(), 'sha256'))}"
+
+
+def _with_another_number() -> str:
+    head, _, signature = id_tokens.token(ADA).split(".")
+    return f"{head}.{_encoded(json.dumps(id_tokens.claims('SYN-0003')).encode())}.{signature}"
+
+
+def _at(seconds: int) -> dict[str, Any]:
+    then = int(time.time()) + seconds
+    return {"iat": then, "auth_time": then, "exp": then + 300}
+
+
+FALSE: dict[str, tuple[Callable[[], str], str]] = {
+    "no signature": (lambda: _without_signature("none"), "sign-in-refused"),
+    "no signature, in capitals": (lambda: _without_signature("NONE"), "sign-in-refused"),
+    "an HMAC with the public key": (_by_hmac_with_the_public_key, "sign-in-refused"),
+    "another number": (_with_another_number, "sign-in-refused"),
+    "another key with the same id": (lambda: id_tokens.token(ADA, key=OTHER), "sign-in-refused"),
+    "another issuer": (lambda: id_tokens.token(ADA, iss="https://evil.example"), "sign-in-refused"),
+    "another portal": (lambda: id_tokens.token(ADA, aud="shop"), "sign-in-refused"),
+    "several portals": (lambda: id_tokens.token(ADA, aud=["shop", "my-data"]), "sign-in-refused"),
+    "a token of another one": (lambda: id_tokens.token(ADA, azp="shop"), "sign-in-refused"),
+    "nobody": (lambda: id_tokens.token(None), "sign-in-refused"),
+    "somebody without a name": (lambda: id_tokens.token(""), "sign-in-refused"),
+    "a guardian of nobody": (
+        lambda: id_tokens.token(ADA, represents={"number": [None], "until": 2**33}),
+        "sign-in-refused",
+    ),
+    "no time of the sign-in": (lambda: id_tokens.token(ADA, auth_time=None), "sign-in-refused"),
+    "a time that is none": (lambda: id_tokens.token(ADA, auth_time=True), "sign-in-refused"),
+    "a sign-in of an hour ago": (
+        lambda: id_tokens.token(ADA, auth_time=int(time.time()) - 3_600),
+        "sign-in-old",
+    ),
+    "a token that has ended": (lambda: id_tokens.token(ADA, **_at(-600)), "sign-in-old"),
+    "a token of tomorrow": (lambda: id_tokens.token(ADA, **_at(86_400)), "sign-in-old"),
+}
+
+
+@pytest.mark.parametrize("name", FALSE)
+def test_a_false_sign_in_does_not_count(name: str) -> None:
+    make, code = FALSE[name]
+    with pytest.raises(SignInRefused) as refused:
+        taken(make())
+    assert refused.value.code == code
+
+
+def test_a_sign_in_counts_no_more_once_the_issuers_keys_are_replaced() -> None:
+    old = id_tokens.token(ADA)
+    assert taken(old).identifiers == (ADA,)
+    for issuer in (id_tokens.issuer(OTHER), id_tokens.issuer(id_tokens.KEYS["RS256"])):
+        with pytest.raises(SignInRefused, match="no key of its issuer"):
+            taken(old, issuer=issuer)
+
+
+def test_a_department_without_a_portal_gets_nothing() -> None:
+    with pytest.raises(SignInRefused, match="for a portal of tax-office"):
+        taken(id_tokens.token(ADA), portal="tax-office")
+
+
+@given(st.text() | st.lists(st.text("abcAZ09-_="), min_size=2, max_size=5).map(".".join))
+def test_no_text_is_taken_for_a_sign_in(text: str) -> None:
+    with pytest.raises(SignInRefused):
+        taken(text)
+
+
+JSON = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats() | st.text(),
+    lambda inner: st.lists(inner) | st.dictionaries(st.text(), inner),
+    max_leaves=5,
+)
+NAMES = ("iss", "aud", "azp", "exp", "iat", "auth_time", "number", "represents")
+
+
+@given(st.dictionaries(st.sampled_from(NAMES), JSON, min_size=1))
+def test_whatever_an_issuer_signs_is_taken_or_refused(changes: dict[str, Any]) -> None:
+    """An issuer's key may sign odd claims. A person then has at least one identifier."""
+    token = id_tokens.token(**{"number": ADA, "algorithm": "Ed25519"} | changes)
+    with suppress(SignInRefused):
+        found = taken(token).identifiers
+        assert found and all(found)
+
+
+def test_a_person_may_look_again_an_hour_after_her_first_look() -> None:
+    looks = Looks()
+    assert [looks.take("ada", 5) for _ in range(LOOKS_MAX)] == [0] * LOOKS_MAX
+    assert looks.take("ada", 1_005) == LOOKS_MS - 1_000
+    assert looks.take("ben", 1_005) == 0
+    assert looks.take("ada", 5 + LOOKS_MS) == 0
+
+
+def test_a_token_is_as_long_as_a_request_can_carry() -> None:
+    with pytest.raises(SignInRefused, match="no ID token"):
+        taken(id_tokens.token("SYN-" + "0" * id_token.SIGN_IN_MAX))

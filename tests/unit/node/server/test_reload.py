@@ -1,0 +1,153 @@
+"""`node.server.reload`: an alarm about unusable files stands until they load."""
+
+import asyncio
+import errno
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+from support import event_loop
+from support.in_process_cluster import founded, with_tls
+
+import node.server.reload
+from node.config import Config, load_config
+from node.credentials.tls_certificate import AppCertificate
+from node.credentials.tokens import Tokens
+from node.peers.tls import own_certificate
+from node.server.reload import reloading
+from node.server.wiring import running
+
+
+async def until(condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(30):
+        while not condition():
+            await asyncio.sleep(0.01)
+
+
+def test_a_renewed_certificate_does_not_end_the_alarm_about_a_broken_configuration(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(node.server.reload, "WATCH_S", 0.01)
+    folder = founded(tmp_path)
+    config = with_tls(folder, *own_certificate(bytes([1]) * 32))
+    good = config.file.read_text()
+    renewed, key = own_certificate(bytes([2]) * 32)
+
+    async def scene() -> None:
+        hang_up = asyncio.Event()
+        async with running(config) as service, reloading(service, AppCertificate(config), hang_up):
+
+            def alarms() -> int:
+                return sum(text.startswith("not-reloaded") for text in service.node.alarms.texts)
+
+            config.file.write_text("no TOML")
+            hang_up.set()
+            await until(lambda: alarms() == 1)
+            with capture_logs() as logs:
+                (folder / "apps.pem").write_bytes(renewed)
+                (folder / "apps.key").write_bytes(key)
+                await until(
+                    lambda: "certificate for apps renewed" in [each["event"] for each in logs]
+                )
+            assert alarms() == 1
+            config.file.write_text(good)
+            hang_up.set()
+            await until(lambda: alarms() == 0)
+
+    event_loop.run(scene())
+
+
+def test_a_link_that_leads_to_another_file_is_followed_anew(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Tools that renew certificates write new files and then put a link to them in place."""
+    monkeypatch.setattr(node.server.reload, "WATCH_S", 0.01)
+    folder = founded(tmp_path)
+    with_tls(folder, *own_certificate(bytes([1]) * 32))
+
+    def renew(name: str, content: bytes) -> None:
+        new = folder / f"{name}-{len(list(folder.iterdir()))}"
+        new.write_bytes(content)
+        new.chmod(0o600)
+        (folder / "link").symlink_to(new.name)
+        (folder / "link").replace(folder / name)
+
+    for name in ("node.toml", "apps.pem", "apps.key", "tokens.json"):
+        renew(name, (folder / name).read_bytes())
+    config = load_config(folder / "node.toml")
+    other = Tokens(tmp_path / "other.json")
+    secret = other.add(name="other", role="app", expires_at_ms=5)
+
+    async def scene() -> None:
+        hang_up, certificate = asyncio.Event(), AppCertificate(config)
+        first = certificate.context
+        async with running(config) as service, reloading(service, certificate, hang_up):
+            assert service.tokens.find(secret) is None
+            renew("tokens.json", (tmp_path / "other.json").read_bytes())
+            assert service.tokens.find(secret) is not None
+            renewed = own_certificate(bytes([2]) * 32)
+            renew("apps.pem", renewed[0])
+            renew("apps.key", renewed[1])
+            await until(lambda: certificate.context is not first)
+            renew("node.toml", (folder / "node.toml").read_bytes() + b"reads_max = 7\n")
+            hang_up.set()
+            await until(lambda: service.node.config.http.reads_max == 7)
+            later = tmp_path / "later"
+            later.mkdir()
+            for name in ("node.toml", "apps.pem", "apps.key"):
+                (later / name).write_bytes((folder / name).read_bytes())
+                (later / name).chmod(0o600)
+            (folder / "link").symlink_to(later / "node.toml")
+            (folder / "link").replace(folder / "node.toml")
+            hang_up.set()
+            await until(lambda: service.tokens.find(secret) is None)
+
+    event_loop.run(scene())
+
+
+def test_a_reload_that_failed_ends_no_later_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = load_config(founded(tmp_path) / "node.toml")
+    failures = [PermissionError(errno.EACCES, "denied", "guest"), RuntimeError("a fault")]
+
+    def failing(path: Path) -> Config:
+        if failures:
+            raise failures.pop(0)
+        return load_config(path)
+
+    monkeypatch.setattr(node.server.reload, "load_config", failing)
+
+    async def scene() -> None:
+        hang_up = asyncio.Event()
+        async with running(config) as service, reloading(service, AppCertificate(config), hang_up):
+            alarms = service.node.alarms
+            hang_up.set()
+            await until(lambda: alarms.codes == ["not-reloaded"])
+            assert "guest: denied; what was loaded before counts" in alarms.texts[0]
+            hang_up.set()
+            await until(lambda: not failures)
+            hang_up.set()
+            await until(lambda: not alarms.codes)
+
+    event_loop.run(scene())
+
+
+def test_each_reload_says_what_it_cannot_use_also_while_an_alarm_stands(tmp_path: Path) -> None:
+    config = load_config(founded(tmp_path) / "node.toml")
+
+    async def scene() -> None:
+        hang_up = asyncio.Event()
+
+        async def told(mistake: str) -> None:
+            config.file.write_text(f"[{mistake}]\n")
+            with capture_logs() as logs:
+                hang_up.set()
+                await until(lambda: any(mistake in str(each) for each in logs))
+
+        async with running(config) as service, reloading(service, AppCertificate(config), hang_up):
+            for mistake in ("first", "second", "second"):
+                await told(mistake)
+
+    event_loop.run(scene())

@@ -1,0 +1,53 @@
+"""The checks of a running node's sources."""
+
+import asyncio
+import threading
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from contracts.catalogue import SourceField
+from node.server import source_monitor
+from node.sources.base import Sources, SourceUnavailable
+
+
+class Failing:
+    """A source that cannot be opened."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+        self.threads: list[str] = []
+
+    def version(self) -> None:
+        self.threads.append(threading.current_thread().name)
+
+    def probe(self) -> None:
+        self.threads.append(threading.current_thread().name)
+        raise self.error
+
+
+def test_a_source_whose_check_crashes_or_hangs_holds_up_nothing_else(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    alarms: list[str] = []
+    sources = {
+        "first": Failing(RuntimeError("a driver's fault")),
+        "second": Failing(SourceUnavailable("it is down")),
+    }
+    service = SimpleNamespace(
+        node=SimpleNamespace(
+            view=lambda: None,
+            alarms=SimpleNamespace(stands=lambda _, about: alarms.append(about)),
+        ),
+        unique=lambda name: name,
+        author=SimpleNamespace(department="registry"),
+        sources=Sources(cast("Any", sources)),
+    )
+    monkeypatch.setattr(
+        source_monitor, "offered_fields", lambda *_: (SourceField("age", "integer"),)
+    )
+    asyncio.run(source_monitor.Judging(cast("Any", service))._look())
+    assert alarms == ["second"]
+    for source in sources.values():  # the loop's own threads write to the vault
+        assert [name.partition("_")[0] for name in source.threads] == ["sample", "sample"]

@@ -1,0 +1,763 @@
+"""Real SQLite files and a real PostgreSQL as sources."""
+
+import json
+import re
+import socket
+import sqlite3
+import time
+import tracemalloc
+from collections.abc import Iterator
+from contextlib import closing, nullcontext
+from datetime import datetime, timedelta
+from pathlib import Path
+from shutil import copyfile
+from types import SimpleNamespace
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+import sqlalchemy
+from hypothesis import given
+from hypothesis import strategies as st
+from sqlalchemy import create_engine, make_url, types
+from sqlalchemy.dialects import mssql, oracle
+from support import databases
+from support.requirements import needs_package
+
+from contracts.catalogue import Condition, Query, QueryRefused, SourceField, parse_query
+from node.sources import dialects
+from node.sources.base import Notations, SourceBroken, SourceMisbehaved, SourceUnavailable
+from node.sources.config import load_sources
+from node.sources.locale_formats import LOOKED_S
+from node.sources.sql import SqlSource
+
+NAME, AGE = SourceField("name", "text"), SourceField("age", "integer")
+AMOUNT, DAY = SourceField("amount", "decimal"), SourceField("day", "date")
+FIELDS = [NAME, AGE, AMOUNT, DAY]
+
+
+def read(source: SqlSource, fields: list[SourceField], content: object, rows_max: int = 100) -> Any:
+    return source.read(
+        fields=fields,
+        query=parse_query(json.dumps(content).encode(), FIELDS),
+        rows_max=rows_max,
+        bytes_max=1_000_000,
+        timeout_s=30,
+    ).rows
+
+
+def fill(path: Path, rows: list[tuple[object, ...]], form: str = "name TEXT") -> None:
+    with closing(sqlite3.connect(path)) as connection:
+        connection.execute(f"CREATE TABLE residents ({form}, age INTEGER, amount, day)")
+        connection.executemany("INSERT INTO residents VALUES (?, ?, ?, ?)", rows)
+        connection.commit()
+
+
+@pytest.fixture
+def sqlite_source(tmp_path: Path) -> Iterator[SqlSource]:
+    source = SqlSource("residents", url=f"sqlite:///{tmp_path / 'r.db'}", table="residents")
+    yield source
+    source.close()
+
+
+def test_only_the_asked_columns_come_in_their_order(
+    tmp_path: Path, sqlite_source: SqlSource
+) -> None:
+    fill(tmp_path / "r.db", [("Zoe", 1, None, None), ("Anna", 2, None, None)])
+    assert read(sqlite_source, [AGE, NAME], {}) == ((1, "Zoe"), (2, "Anna"))
+    assert read(sqlite_source, [NAME], {"where": {"age": {"in": [2, 3]}}}) == (("Anna",),)
+
+
+def test_injected_text_is_only_a_value(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    attack = "x'; DROP TABLE residents; --"
+    fill(tmp_path / "r.db", [("Anna", 1, None, None), (attack, 2, None, None)])
+    assert read(sqlite_source, [AGE], {"where": {"name": attack}}) == ((2,),)
+    assert len(read(sqlite_source, [AGE], {})) == 2
+
+
+def test_each_query_of_one_form_has_its_own_values(
+    tmp_path: Path, sqlite_source: SqlSource
+) -> None:
+    fill(tmp_path / "r.db", [("Anna", 1, None, None), ("Zoe", 2, None, None)])
+    for name, age in (("Anna", 1), ("Zoe", 2)):
+        assert read(sqlite_source, [AGE], {"where": {"name": name}}) == ((age,),)
+    for ages in ([1], [1, 2], [2, 3, 4]):
+        found = read(sqlite_source, [AGE], {"where": {"age": {"in": ages}}})
+        assert found == tuple((age,) for age in ages if age < 3)
+
+
+def test_more_rows_than_allowed_are_refused_whole(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    fill(tmp_path / "r.db", [("x", age, None, None) for age in range(3)])
+    with pytest.raises(QueryRefused, match="more than 2 rows"):
+        read(sqlite_source, [AGE], {}, rows_max=2)
+
+
+def test_a_file_that_replaces_another_is_read_at_once(
+    tmp_path: Path, sqlite_source: SqlSource
+) -> None:
+    for name in ("Anna", "Zoe"):
+        fill(tmp_path / "new.db", [(name, 1, None, None)])
+        (tmp_path / "new.db").rename(tmp_path / "r.db")
+        assert read(sqlite_source, [NAME], {}) == ((name,),)
+    (tmp_path / "r.db").unlink()
+    with pytest.raises(SourceUnavailable):
+        read(sqlite_source, [NAME], {})
+
+
+def test_a_file_that_is_overwritten_in_place_is_read_at_once(
+    tmp_path: Path, sqlite_source: SqlSource
+) -> None:
+    """Both files have the same size and SQLite's own count of their changes is the same."""
+    for name in ("Anna", "Zoe"):
+        (tmp_path / "new.db").unlink(missing_ok=True)
+        fill(tmp_path / "new.db", [(name, 1, None, None)])
+        copyfile(tmp_path / "new.db", tmp_path / "r.db")
+        assert read(sqlite_source, [NAME], {}) == ((name,),)
+
+
+@pytest.mark.parametrize("is_link", [False, True])
+def test_an_sqlite_file_stays_open_until_it_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_link: bool
+) -> None:
+    monkeypatch.setattr(dialects, "SETTLED_S", 0.0)
+    monkeypatch.setattr(dialects, "STAYS_OPEN_S", 3600)
+    file = tmp_path / "r.db"
+    if is_link:
+        (tmp_path / "link.db").symlink_to(file)
+    named = tmp_path / "link.db" if is_link else file
+    _, engine, _ = dialects.engines(make_url(f"sqlite:///{named}"))
+    opened: list[object] = []
+    sqlalchemy.event.listen(engine, "connect", lambda driver, _: opened.append(driver))
+
+    def names() -> list[str]:
+        with closing(engine.raw_connection()) as connection, closing(connection.cursor()) as cursor:
+            return [name for (name,) in cursor.execute("SELECT name FROM residents")]
+
+    fill(file, [("Anna", 1, None, None)])
+    assert (names(), names(), len(opened)) == (["Anna"], ["Anna"], 1)
+    fill(tmp_path / "new.db", [("Zoe", 1, None, None)])
+    before = file.stat().st_ctime_ns
+    while file.stat().st_ctime_ns == before:
+        copyfile(tmp_path / "new.db", file)
+    assert (names(), names(), len(opened)) == (["Zoe"], ["Zoe"], 2)
+    with closing(sqlite3.connect(file)) as writer:
+        writer.execute("PRAGMA journal_mode = WAL")
+        writer.execute("UPDATE residents SET name = 'Eva'")
+        writer.commit()
+        assert (names(), names(), len(opened)) == (["Eva"], ["Eva"], 4)
+    assert not (tmp_path / "r.db-wal").exists()  # the last program merges it, if it may write
+    engine.dispose()
+
+
+def test_a_database_whose_hosts_are_all_down_is_unavailable() -> None:
+    with closing(socket.socket()) as one, closing(socket.socket()) as other:
+        for each in (one, other):
+            each.bind(("127.0.0.1", 0))
+        hosts = "&".join(f"host=127.0.0.1:{each.getsockname()[1]}" for each in (one, other))
+        source = SqlSource("residents", url=f"postgresql://u@/db?{hosts}", table="residents")
+        with closing(source), pytest.raises(SourceUnavailable):
+            source.probe()
+
+
+def test_a_missing_file_is_unavailable_and_is_not_made(
+    tmp_path: Path, sqlite_source: SqlSource
+) -> None:
+    with pytest.raises(SourceUnavailable):
+        read(sqlite_source, [AGE], {})
+    assert not (tmp_path / "r.db").exists()
+
+
+def test_a_missing_column_and_a_wrong_type_are_misbehaviour(
+    tmp_path: Path, sqlite_source: SqlSource
+) -> None:
+    fill(tmp_path / "r.db", [("x", "old", None, None)])
+    with pytest.raises(SourceMisbehaved):
+        read(sqlite_source, [AGE], {})
+    with pytest.raises(SourceMisbehaved):
+        read(sqlite_source, [SourceField("other", "text")], {})
+
+
+@pytest.mark.parametrize("content", [{}, {"limit": 9}, {"where": {"name": {">=": "B"}}}])
+def test_an_unfit_value_is_named_with_its_rows_key_whatever_is_asked(
+    tmp_path: Path, content: object
+) -> None:
+    with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
+        connection.executescript(
+            "CREATE TABLE keyed (town, id, name TEXT, age, PRIMARY KEY (town, id));"
+            "INSERT INTO keyed VALUES (1, 7, 'Anna', 1), (2, 7, 'Zoe', 'old'), (3, 7, 'Zoe', 3);"
+            "CREATE VIEW seen AS SELECT * FROM keyed"
+        )
+    url = f"sqlite:///{tmp_path / 'r.db'}"
+    person = SourceField("name", "text", is_subject=True)
+    for table, fields, row in (
+        ("keyed", [AGE], "the row with town = 2, id = 7"),
+        ("seen", [AGE, person], "the row with name = Zoe"),
+        ("seen", [AGE], ""),
+    ):
+        with closing(SqlSource("residents", url=url, table=table)) as source:
+            with pytest.raises(SourceMisbehaved, match="age is published as") as found:
+                read(source, fields, content)
+            assert found.value.row == row
+            assert re.search(r"\(row [123] of the answer\)$", str(found.value))
+            for shown in (str(found.value), found.value.told, source.sample(fields)["age"]):
+                assert "7" not in shown and "Zoe" not in shown, "logs and others name no row"
+            if content == {}:
+                assert source.sample(fields, names_rows=True)["age"].endswith(row)
+
+
+def test_a_drivers_text_about_data_is_in_no_log() -> None:
+    class DataError(Exception):
+        """As PEP 249 names it for every driver."""
+
+    error = DataError("22018", "Conversion failed when converting the varchar value 'SYN-0001'")
+    found = dialects.translated("residents", error)
+    assert isinstance(found, SourceMisbehaved) and "SYN-0001" not in str(found)
+
+
+def test_a_database_that_sqlite_cannot_read_without_writing_is_refused_with_the_remedy() -> None:
+    """It is in WAL mode. The user of these tests may be able to write everywhere."""
+    error = sqlite3.OperationalError("attempt to write a readonly database")
+    error.sqlite_errorcode = sqlite3.SQLITE_READONLY_DIRECTORY
+    found = dialects.translated("residents", error)
+    assert isinstance(found, SourceBroken) and "PRAGMA journal_mode=DELETE" in str(found)
+
+
+def test_a_text_that_is_no_date_is_misbehaviour(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    fill(tmp_path / "r.db", [("x", 1, None, "rubbish")])
+    with pytest.raises(SourceMisbehaved):
+        read(sqlite_source, [DAY], {})
+
+
+def test_texts_are_decimals_as_programs_write_them(
+    tmp_path: Path, sqlite_source: SqlSource
+) -> None:
+    fill(tmp_path / "r.db", [("Anna", 1, "59.437", None), ("Zoe", 2, "24.7", None)])
+    assert read(sqlite_source, [AMOUNT], {}) == (("24.7",), ("59.437",))
+    assert read(sqlite_source, [AMOUNT], {"where": {"amount": "59.437"}}) == (("59.437",),)
+    with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
+        connection.execute("INSERT INTO residents VALUES ('Ove', 3, '12,5', NULL)")
+        connection.commit()
+    assert read(sqlite_source, [AMOUNT], {"where": {"name": "Anna"}}) == (("59.437",),)
+    for content in ({}, {"where": {"name": "Anna"}}):  # what was read once counts from then on
+        with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+            read(sqlite_source, [AMOUNT], content)
+
+
+def test_a_column_that_changes_to_local_notation_is_found_out_after_an_hour(
+    tmp_path: Path, sqlite_source: SqlSource, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fill(tmp_path / "r.db", [("Anna", 1, "59.437", None), ("Zoe", 2, "1.5", None)])
+    first = {"where": {"name": "Anna"}}
+    assert read(sqlite_source, [AMOUNT], first) == (("59.437",),)
+    with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
+        connection.execute("UPDATE residents SET amount = '1.000' WHERE age = 1")
+        connection.execute("UPDATE residents SET amount = '2.500,50' WHERE age = 2")
+        connection.commit()
+    now_s = time.monotonic()
+    monkeypatch.setattr(time, "monotonic", lambda: now_s + LOOKED_S)
+    with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+        read(sqlite_source, [AMOUNT], first)
+
+
+def test_a_column_in_local_notation_is_refused_until_it_is_configured(
+    tmp_path: Path, sqlite_source: SqlSource
+) -> None:
+    fill(tmp_path / "r.db", [("Anna", 1, "1.234", None), ("Zoe", 2, "1.234,56", None)])
+    for content in ({"where": {"name": "Anna"}}, {}, {"where": {"name": "Anna"}}):
+        with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+            read(sqlite_source, [AMOUNT], content)
+    url = f"sqlite:///{tmp_path / 'r.db'}"
+    told = SqlSource("residents", url=url, table="residents", notations=Notations("comma"))
+    assert read(told, [AMOUNT], {"where": {"name": "Anna"}}) == (("1234",),)
+    assert read(told, [AMOUNT], {}) == (("1234",), ("1234.56",))
+    told.close()
+
+
+def test_times_with_and_without_a_zone_are_refused_together(
+    tmp_path: Path, sqlite_source: SqlSource
+) -> None:
+    times = ["2024-01-31T08:15Z", None, "2024-01-31 08:15"]
+    fill(tmp_path / "r.db", [("x", age, None, time) for age, time in enumerate(times)])
+    moment = SourceField("day", "timestamp")
+    assert read(sqlite_source, [moment], {"where": {"age": 0}}) == (("2024-01-31T08:15:00+00:00",),)
+    with pytest.raises(SourceMisbehaved, match="day has times with and without a time zone.*row 3"):
+        read(sqlite_source, [moment, AGE], {})
+
+
+def test_an_integer_with_a_point_may_be_thousands(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    fill(tmp_path / "r.db", [("Anna", 1, "1.000", None)])
+    with pytest.raises(SourceMisbehaved, match="decimal_sign"):
+        read(sqlite_source, [SourceField("amount", "integer")], {})
+
+
+def test_text_that_is_not_utf8_is_misbehaviour(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    fill(tmp_path / "r.db", [("x", 1, None, None)])
+    with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
+        connection.execute("UPDATE residents SET name = CAST(x'ff' AS TEXT)")
+        connection.commit()
+    with pytest.raises(SourceMisbehaved):
+        read(sqlite_source, [NAME], {})
+
+
+def test_an_equality_is_exact_under_any_collation(tmp_path: Path, sqlite_source: SqlSource) -> None:
+    fill(tmp_path / "r.db", [("Anna", 1, None, None)], form="name TEXT COLLATE NOCASE")
+    assert read(sqlite_source, [AGE], {"where": {"name": "ANNA"}}) == ()
+
+
+@pytest.mark.parametrize("where", [{"name": "n7"}, {"age": 7}, {"age": {"in": [7, 8]}}])
+def test_sqlite_finds_rows_by_an_index(
+    tmp_path: Path,
+    sqlite_source: SqlSource,
+    monkeypatch: pytest.MonkeyPatch,
+    where: dict[str, object],
+) -> None:
+    """Unfit values are looked for beside the requested ones, but not in every row."""
+    fill(tmp_path / "r.db", [(f"n{age}", age, None, None) for age in range(10)])
+    asked = []
+    executed = dialects.executed
+    monkeypatch.setattr(dialects, "executed", lambda *how: asked.append(how) or executed(*how))
+    with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
+        connection.executescript(
+            "CREATE INDEX names ON residents (name); CREATE INDEX ages ON residents (age)"
+        )
+        assert (7,) in read(sqlite_source, [AGE], {"where": where})
+        [(_, _, text, values, _)] = asked
+        plan = connection.execute(f"EXPLAIN QUERY PLAN {text}", values).fetchall()
+    assert "SEARCH" in str(plan) and "SCAN" not in str(plan)
+
+
+def test_a_statement_gets_only_the_parameters_that_it_has(
+    tmp_path: Path, sqlite_source: SqlSource, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Oracle's driver refuses others."""
+    fill(tmp_path / "r.db", [("Anna", 1, None, None)])
+    asked = []
+    executed = dialects.executed
+    monkeypatch.setattr(dialects, "executed", lambda *how: asked.append(how) or executed(*how))
+    for content in ({}, {"limit": 1}, {"offset": 0}, {"limit": 1, "where": {"age": 1}}):
+        read(sqlite_source, [AGE], content)
+    for _, _, text, values, _ in asked:
+        assert set(re.findall(r":(\w+)", text)) == set(values)
+    assert len(asked) == 4
+
+
+OTHERS = {"mssql": mssql.dialect(), "oracle": oracle.dialect()}  # type: ignore[no-untyped-call]
+
+
+@pytest.mark.parametrize("dialect", OTHERS)
+def test_other_databases_can_limit_rows_in_any_order(dialect: str) -> None:
+    table = sqlalchemy.table("residents", sqlalchemy.column("age"))
+    for order in (None, (), ("age",)):
+        select = dialects.statement(
+            dialect, table, ("age",), {"age": "integer"}, [], order=order, is_cut=True
+        )
+        compiled = select.compile(dialect=OTHERS[dialect])
+        assert ("rows_skipped" in compiled.params) == (order is not None)
+
+
+@pytest.mark.parametrize("dialect", OTHERS)
+def test_other_databases_neither_compare_nor_sort_long_texts(dialect: str) -> None:
+    kinds = {"age": dialects.kind_of(dialect, types.Integer())}
+    kinds["name"] = dialects.kind_of(dialect, types.Text())
+    assert dialects.FIELD_TYPES[kinds["name"]] == "text"
+    condition = Condition(NAME, "=", "AB")
+    assert dialects.pushed(dialect, condition, "name", kinds["name"], "utf-8") is None
+    table = sqlalchemy.table("residents", *map(sqlalchemy.column, kinds))
+    for chosen, order in ((("name", "age"), "ORDER BY residents.age"), (("name",), "")):
+        select = dialects.statement(dialect, table, chosen, kinds, [], order=(), is_cut=False)
+        assert (
+            str(select.compile(dialect=OTHERS[dialect])).partition("\nFROM residents")[2].strip()
+            == order
+        )
+
+
+@pytest.mark.parametrize("dialect", OTHERS)
+def test_other_databases_find_padded_texts_and_rounded_times(dialect: str) -> None:
+    """Oracle compares the blanks of char(n), and both may round the requested time."""
+    for declared in (types.CHAR(5), types.NCHAR(5)):
+        kind = dialects.kind_of(dialect, declared)
+        test = dialects.pushed(dialect, Condition(NAME, "=", "AB"), "name", kind, "utf-8")
+        assert test is not None and not test.is_exact
+        table = sqlalchemy.table("residents", sqlalchemy.column("name"))
+        select = dialects.statement(
+            dialect, table, ("name",), {"name": kind}, [test], order=None, is_cut=False
+        )
+        assert "rtrim(residents.name) IN" in str(select.compile(dialect=OTHERS[dialect]))
+    assert dialects.pushed(dialect, Condition(NAME, "=", ""), "name", "text", "utf-8") is None
+    moment = datetime.fromisoformat("2024-01-31T08:15:00.123")
+    condition = Condition(SourceField("at", "timestamp"), "=", moment.isoformat())
+    test = dialects.pushed(dialect, condition, "at", "moment", "utf-8")
+    day = timedelta(days=1)
+    assert test == ("at", "between", (moment - day, moment + day), False)
+
+
+def test_a_number_of_oracle_is_an_integer_only_without_decimals() -> None:
+    for declared, kind in (
+        (oracle.NUMBER(10, 0), "integer"),
+        (oracle.NUMBER(10, 2), "decimal"),
+        (oracle.NUMBER(), "decimal"),
+    ):
+        assert dialects.kind_of("oracle", declared) == kind
+
+
+@given(
+    rows=st.lists(
+        st.tuples(st.text("abAB'%_ä", max_size=3), st.integers(-9, 9)), max_size=10, unique=True
+    ),
+    least=st.integers(-9, 9),
+    name=st.text("abAB'%_ä", max_size=3),
+)
+def test_a_filter_keeps_what_a_plain_filter_keeps(
+    tmp_path_factory: pytest.TempPathFactory, rows: list[tuple[str, int]], least: int, name: str
+) -> None:
+    path = tmp_path_factory.mktemp("sqlite") / "r.db"
+    fill(path, [(*row, None, None) for row in rows])
+    source = SqlSource("residents", url=f"sqlite:///{path}", table="residents")
+    found = read(source, [NAME, AGE], {"where": {"age": {">=": least}, "name": {"<=": name}}})
+    source.close()
+    assert sorted(found) == sorted(row for row in rows if row[1] >= least and row[0] <= name)
+
+
+@pytest.fixture(scope="module")
+def postgres() -> Iterator[str]:
+    with databases.postgres() as url:
+        engine = create_engine(url.replace("postgresql:", "postgresql+psycopg:"))
+        with engine.begin() as connection:
+            connection.exec_driver_sql(
+                "CREATE TABLE residents (name text, age bigint, amount numeric, day date);"
+                "INSERT INTO residents VALUES ('Anna', 1, 9.50, '2026-01-02'),"
+                " ('Zoe', 2, 100, '2026-03-04')"
+            )
+        engine.dispose()
+        yield url
+
+
+@pytest.mark.parametrize("kind", ["postgresql", "mysql"])
+def test_a_renewed_password_counts_from_the_next_connection(
+    kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if kind == "mysql":
+        needs_package("pymysql")
+    used = []
+
+    def connect(*_: object, **options: Any) -> None:
+        used.append(options["password"])
+        raise ConnectionError
+
+    passwords = iter(("new", "newer"))
+    address = make_url(f"{kind}://gateway:old@127.0.0.1/registry")
+    _, engine, _ = dialects.engines(address, passwords.__next__)
+    monkeypatch.setattr(dialects._limited_connection(), "connect", connect)
+    monkeypatch.setattr(engine.dialect, "connect", connect)
+    for _ in range(2):
+        with pytest.raises(ConnectionError):
+            engine.connect()
+    assert used == ["new", "newer"]
+
+
+def test_no_address_of_a_database_takes_all_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    asked = []
+
+    def connect(**options: Any) -> object:
+        assert options["connect_timeout"] * 2 <= dialects.CONNECT_S
+        asked.append((options["host"], options["hostaddr"]))
+        return SimpleNamespace(info=SimpleNamespace(hostaddr="192.0.2.2"))
+
+    places = [(0, 0, 0, "", (address, 5432)) for address in ("192.0.2.1", "192.0.2.2")]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: places)
+    monkeypatch.setattr(dialects._limited_connection(), "connect", connect)
+    for _ in range(2):
+        dialects._connect_for_a_time(None, None, (), {"host": "db.test", "port": 5432})
+    both = "db.test,db.test"
+    assert asked == [(both, "192.0.2.1,192.0.2.2"), (both, "192.0.2.2,192.0.2.1")]
+
+
+def test_a_database_that_hangs_is_unavailable_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would else keep the thread that reads, because it does not keep its own limits."""
+    monkeypatch.setattr(dialects._limited_connection(), "patience_s", 0.2)
+    with databases.hanging_postgres() as url:
+        source = SqlSource("residents", url=url, table="residents")
+        with pytest.raises(SourceUnavailable):
+            source.probe()
+        source.close()
+
+
+def test_a_server_that_says_nothing_is_unavailable_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    needs_package("pymysql")
+    monkeypatch.setattr(dialects, "CONNECT_S", 0.2)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        url = f"mysql://u:p@127.0.0.1:{silent.getsockname()[1]}/d"
+        source = SqlSource("residents", url=url, table="residents")
+        with pytest.raises(SourceUnavailable):
+            source.probe()
+        source.close()
+
+
+def test_postgres_answers_with_values_in_their_form(postgres: str) -> None:
+    source = SqlSource("residents", url=postgres, table="residents")
+    try:
+        rows = read(source, FIELDS, {"where": {"age": {"<": 2}, "name": "Anna"}})
+        assert rows == (("Anna", 1, "9.50", "2026-01-02"),)
+        for where in (
+            {"age": {"in": [2, 2**40]}},
+            {"age": {">": 1, "<": 2**40}},
+            {"age": {"<": 3, ">": 1}},
+            {"name": {"in": ["Zoe", "Yves"]}},
+            {"amount": {"in": ["100.0"]}, "day": {"in": ["2026-03-04"]}},
+        ):
+            assert read(source, [AGE], {"where": where}) == ((2,),)
+        with pytest.raises(SourceMisbehaved):
+            read(source, [SourceField("other", "text")], {})
+    finally:
+        source.close()
+
+
+def test_postgres_sends_few_large_texts_at_once(postgres: str) -> None:
+    engine = create_engine(postgres.replace("postgresql:", "postgresql+psycopg:"))
+    with engine.begin() as connection:
+        connection.exec_driver_sql(
+            "CREATE TABLE scans AS SELECT repeat('x', 1048576) AS name FROM generate_series(1, 99)"
+        )
+    engine.dispose()
+    with closing(SqlSource("scans", url=postgres, table="scans")) as source:
+        tracemalloc.start()
+        try:
+            with pytest.raises(QueryRefused, match="bytes match"):
+                read(source, [NAME], {})
+            assert tracemalloc.get_traced_memory()[1] < 30 * 1024 * 1024
+        finally:
+            tracemalloc.stop()
+
+
+@pytest.mark.parametrize("rows", [0, 1, 15, 16, 17, 48, 5_000])
+def test_postgres_sends_each_row_once_whatever_their_sizes(postgres: str, rows: int) -> None:
+    engine = create_engine(postgres.replace("postgresql:", "postgresql+psycopg:"))
+    with engine.begin() as connection:
+        connection.exec_driver_sql(
+            "CREATE OR REPLACE VIEW sizes AS SELECT age, repeat('x', CASE WHEN mod(age, 1500) < 30"
+            f" THEN 200000 ELSE 1 END) AS name FROM generate_series(1, {rows}) AS age"
+        )
+    engine.dispose()
+    with closing(SqlSource("sizes", url=postgres, table="sizes")) as source:
+        found = source.stream(
+            fields=[AGE, NAME], query=Query(), rows_max=rows, bytes_max=10**9, timeout_s=30
+        )
+        lengths = [(age, len(str(name))) for age, name in found]
+    assert lengths == [(n, 200_000 if n % 1500 < 30 else 1) for n in range(1, rows + 1)]
+
+
+def test_the_last_moment_is_readable_east_of_greenwich(postgres: str) -> None:
+    engine = create_engine(postgres.replace("postgresql:", "postgresql+psycopg:"))
+    with engine.begin() as connection:
+        connection.exec_driver_sql(
+            "CREATE TABLE permits (until timestamptz);"
+            "INSERT INTO permits VALUES ('9999-12-31 23:59:59+00');"
+            "CREATE ROLE tallinn LOGIN; ALTER ROLE tallinn SET timezone TO 'Europe/Tallinn';"
+            "GRANT SELECT ON permits TO tallinn"
+        )
+    engine.dispose()
+    url = postgres.replace("postgres@", "tallinn@")
+    until = SourceField("until", "timestamp")
+    with closing(SqlSource("permits", url=url, table="permits")) as source:
+        assert read(source, [until], {}) == (("9999-12-31T23:59:59+00:00",),)
+
+
+@pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
+def test_days_that_a_view_makes_are_those_of_the_database(postgres: str, kind: str) -> None:
+    moment, day = SourceField("moment", "timestamp"), SourceField("day", "date")
+    with nullcontext(postgres) if kind == "postgresql" else databases.mariadb() as url:
+        driver = url.replace("postgresql:", "postgresql+psycopg:")
+        engine = create_engine(driver.replace("mariadb:", "mysql+pymysql:"))
+        local, form = "ALTER ROLE postgres SET timezone TO 'Asia/Shanghai'", "timestamptz"
+        if kind == "mariadb":
+            local, form = "SET GLOBAL time_zone = '+08:00'", "timestamp(6)"
+        with engine.begin() as connection:
+            connection.exec_driver_sql(local)
+        engine.dispose()
+        with engine.begin() as connection:
+            for each in (
+                f"CREATE TABLE births (moment {form})",
+                "INSERT INTO births VALUES ('2026-01-02 04:30:00.25')",
+                "CREATE VIEW days AS SELECT moment, CAST(moment AS date) AS day FROM births",
+            ):
+                connection.exec_driver_sql(each)
+        engine.dispose()
+        with closing(SqlSource("days", url=url, table="days")) as source:
+            for where in ({}, {"moment": "2026-01-01T20:30:00.25Z"}, {"day": "2026-01-02"}):
+                asked = parse_query(json.dumps({"where": where}).encode(), [moment, day])
+                rows = source.read(
+                    fields=[moment, day], query=asked, rows_max=9, bytes_max=999, timeout_s=30
+                ).rows
+                assert rows == (("2026-01-01T20:30:00.250000+00:00", "2026-01-02"),)
+
+
+def test_an_unfit_row_is_named_by_its_number_if_its_key_may_not_be_read(postgres: str) -> None:
+    engine = create_engine(postgres.replace("postgresql:", "postgresql+psycopg:"))
+    with engine.begin() as connection:
+        connection.exec_driver_sql(
+            "CREATE TABLE keyed (id int PRIMARY KEY, amount numeric);"
+            "INSERT INTO keyed VALUES (7, 'NaN'); CREATE ROLE clerk LOGIN;"
+            "GRANT SELECT (amount) ON keyed TO clerk"
+        )
+    engine.dispose()
+    for user, row in (("postgres", "the row with id = 7"), ("clerk", "")):
+        url = postgres.replace("postgres@", f"{user}@")
+        with (
+            closing(SqlSource("fees", url=url, table="keyed")) as source,
+            pytest.raises(SourceMisbehaved, match="amount is published as") as found,
+        ):
+            read(source, [AMOUNT], {})
+        assert found.value.row == row
+
+
+def test_a_probe_of_postgres_wants_the_configured_columns(postgres: str) -> None:
+    for column, is_there in (("age", True), ("AGE%", False)):
+        source = SqlSource("residents", url=postgres, table="residents", columns={"a": column})
+        with nullcontext() if is_there else pytest.raises(SourceMisbehaved, match="no column AGE%"):
+            source.probe()
+        source.close()
+
+
+@pytest.mark.parametrize(
+    "where", [{"amount": {">": "10"}}, {"day": {">=": "2026-02-01"}}], ids=["decimal", "date"]
+)
+def test_postgres_filters_by_decimals_and_dates(postgres: str, where: dict[str, object]) -> None:
+    source = SqlSource("residents", url=postgres, table="residents")
+    try:
+        assert read(source, [AGE], {"where": where}) == ((2,),)
+    finally:
+        source.close()
+
+
+@pytest.mark.parametrize("name", ["ten#1.db", "ten%41.db", "ten?.db", "100%.db"])
+def test_a_file_is_found_whatever_its_name(tmp_path: Path, name: str) -> None:
+    fill(tmp_path / name, [("Ann", 40, None, None)])
+    source = SqlSource("residents", url=f"sqlite:///{tmp_path}/{quote(name)}", table="residents")
+    assert read(source, [NAME], {}) == (("Ann",),)
+    source.close()
+    assert [path.name for path in tmp_path.iterdir()] == [name]
+
+
+def test_a_file_beside_the_configuration_is_found_whatever_the_folders_name(tmp_path: Path) -> None:
+    base = tmp_path / "a%20b?#c"
+    base.mkdir()
+    fill(base / "ten#1.db", [("Ann", 40, None, None)])
+    table = {"kind": "sql", "dataset": "d", "url": "sqlite:///ten#1.db", "table": "residents"}
+    sources = load_sources({"residents": table}, base)
+    for _, source in sources:
+        source.probe()
+    sources.close()
+    assert [path.name for path in base.iterdir()] == ["ten#1.db"]
+
+
+def test_mariadb_is_read_with_rights_on_some_columns_alone() -> None:
+    with databases.mariadb() as url:
+        engine = create_engine(url.replace("mariadb:", "mysql+pymysql:"))
+        with engine.begin() as connection:
+            for statement in (
+                "CREATE TABLE residents (name varchar(9), age int, secret text)",
+                "INSERT INTO residents VALUES ('Anna', 1, 's')",
+                "CREATE USER reader",
+                "GRANT SELECT (name, age) ON residents TO reader",
+            ):
+                connection.exec_driver_sql(statement)
+        engine.dispose()
+        table = "residents"
+        source = SqlSource(table, url=url.replace("gateway", "reader"), table=table)
+        assert [column.name for column in source.describe()] == ["name", "age"]
+        assert read(source, [AGE], {"where": {"name": "Anna"}}) == ((1,),)
+        with pytest.raises(SourceMisbehaved, match="no column secret"):
+            read(source, [SourceField("secret", "text")], {})
+        source.close()
+
+
+@pytest.mark.slow
+def test_a_view_that_fails_is_no_outage(tmp_path: Path, postgres: str) -> None:
+    """Its author has to correct it, so nobody should try again later."""
+
+    def hold(url: str, *views: str) -> None:
+        engine = create_engine(
+            url.replace("postgresql:", "postgresql+psycopg:").replace("mariadb:", "mysql+pymysql:")
+        )
+        with engine.begin() as connection:
+            connection.exec_driver_sql("CREATE TABLE one (age bigint)")
+            connection.exec_driver_sql("INSERT INTO one VALUES (1)")
+            for number, view in enumerate(views):
+                connection.exec_driver_sql(f"CREATE VIEW v{number} AS SELECT {view} FROM one")
+        engine.dispose()
+        for number, _ in enumerate(views):
+            with (
+                closing(SqlSource("failing", url=url, table=f"v{number}")) as source,
+                pytest.raises(SourceMisbehaved),
+            ):
+                read(source, [AGE], {})
+
+    hold(f"sqlite:///{tmp_path / 'r.db'}", "abs(-9223372036854775807 - age) AS age")
+    hold(postgres, "1 / (age - 1) AS age", "9223372036854775807 + age AS age")
+    with databases.mariadb() as url:
+        hold(url, "CAST(0 AS unsigned) - age AS age", "(SELECT 1 UNION ALL SELECT 2) AS age")
+
+
+def test_two_fields_may_have_one_column(tmp_path: Path) -> None:
+    fill(tmp_path / "r.db", [("Anna", 1, None, None)])
+    url, columns = f"sqlite:///{tmp_path / 'r.db'}", {"called": "name"}
+    source = SqlSource("residents", url=url, table="residents", columns=columns)
+    assert read(source, [NAME, SourceField("called", "text")], {}) == (("Anna", "Anna"),)
+    source.close()
+
+
+@pytest.mark.slow
+def test_a_read_that_took_too_long_does_not_end_the_next_one(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
+        for number in range(1_000):
+            connection.execute(f"CREATE TABLE t{number} (age int)")
+        connection.execute(
+            "CREATE VIEW endless AS WITH RECURSIVE n (age) AS"
+            " (SELECT 1 UNION ALL SELECT age + 1 FROM n) SELECT max(age) AS age FROM n"
+        )
+    source = SqlSource("endless", url=f"sqlite:///{tmp_path / 'r.db'}", table="endless")
+    with pytest.raises(SourceUnavailable, match="too long"):
+        source.read(fields=[AGE], query=Query(), rows_max=9, bytes_max=99, timeout_s=0.1)
+    assert [column.name for column in source.describe()] == ["age"]
+    source.close()
+
+
+@pytest.mark.parametrize("content", [{}, {"offset": 0}, {"limit": 1}, {"offset": 19, "limit": 3}])
+def test_texts_in_a_column_of_integers_take_no_other_rows_place(
+    tmp_path: Path, sqlite_source: SqlSource, content: dict[str, int]
+) -> None:
+    ages = ["", 50] * 20
+    fill(tmp_path / "r.db", [("x", age, None, None) for age in ages])
+    asked = {"where": {"age": {">=": 18}}, **content}
+    first = content.get("offset", 0)
+    wanted = ((50,),) * 20
+    assert read(sqlite_source, [AGE], asked) == wanted[first:][: content.get("limit")]
+    if not content:
+        with pytest.raises(QueryRefused, match="more than 10 rows"):
+            read(sqlite_source, [AGE], asked, rows_max=10)
+        assert len(read(sqlite_source, [AGE], {**asked, "offset": 0}, rows_max=10)) == 10
+
+
+def test_a_view_of_numbers_and_texts_is_searched_by_value(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(tmp_path / "r.db")) as connection:
+        connection.executescript(
+            "CREATE TABLE a (age INTEGER); INSERT INTO a VALUES (5), (50);"
+            "CREATE TABLE b (age TEXT); INSERT INTO b VALUES ('7'), ('100'), (' 50');"
+            "CREATE VIEW both AS SELECT age FROM a UNION ALL SELECT age FROM b"
+        )
+    url = f"sqlite:///{tmp_path / 'r.db'}"
+    with (
+        closing(SqlSource("both", url=url, table="Both")) as source,
+        pytest.raises(SourceMisbehaved, match="no table Both; did you mean both"),
+    ):
+        source.describe()
+    with closing(SqlSource("both", url=url, table="both")) as source:
+        # SQLite up to 3.40 names the type of the first table, newer versions name none.
+        assert [column.type for column in source.describe()] in (["integer"], [None])
+        for condition, ages in (
+            ({">=": 18}, [50, 50, 100]),
+            ({"<": 18}, [5, 7]),
+            ({"in": [50, 7]}, [7, 50, 50]),
+        ):
+            found = read(source, [AGE], {"where": {"age": condition}})
+            assert sorted(age for (age,) in found) == ages

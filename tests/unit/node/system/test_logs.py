@@ -1,0 +1,87 @@
+"""`node.system.logs`: whoever reads the log, or does not, the node is not kept."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+from support.requirements import needs_device
+
+from node.system.logs import LINES_A_MINUTE, WAITING_BYTES_MAX, LineLimit, Unhindered
+
+LINE = b"x" * 1_023 + b"\n"
+
+
+def test_the_next_minute_says_how_many_lines_of_a_peer_were_left_out() -> None:
+    limit = LineLimit()
+    said = [limit.left_out(b"a", now_s=1.0) for _ in range(LINES_A_MINUTE + 3)]
+    assert said == [0] * LINES_A_MINUTE + [None] * 3
+    assert [limit.left_out(b"a", now_s=61.0) for _ in range(2)] == [3, 0]
+
+
+def test_lines_that_nobody_reads_are_dropped_and_counted() -> None:
+    reader, writer = os.pipe()
+    file = Unhindered(writer)
+    lines = 2 * WAITING_BYTES_MAX // len(LINE)
+    for _ in range(lines):
+        assert file.write(LINE) == len(LINE)
+    heard = b""
+    while b"were dropped" not in heard:
+        heard += os.read(reader, 1 << 20)
+    kept, said = heard.count(LINE), heard.splitlines()[-1]
+    assert 0 < kept < lines
+    assert b'"lines": %d' % (lines - kept) in said
+    os.close(writer)
+    os.close(reader)
+
+
+def test_a_reader_that_ended_costs_lines_and_a_new_one_hears_how_many(tmp_path: Path) -> None:
+    path = tmp_path / "log"
+    os.mkfifo(path)
+    reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    file = Unhindered(os.open(path, os.O_WRONLY))
+    file.write(b"first\n")
+    file.drain(10.0)
+    assert os.read(reader, 100) == b"first\n"
+    os.close(reader)
+    file.write(b"lost\nlost too\n")
+    file.drain(10.0)
+    reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
+    file.write(b"second\n")
+    file.drain(10.0)
+    second, said = os.read(reader, 1_000).splitlines()
+    assert b'"lines": 2' in said and b"were dropped" in said and second == b"second"
+    os.close(reader)
+
+
+PROGRAM = """
+import logging, sys, threading, warnings
+import structlog
+from node.shell import logs
+logs.configure()
+log = structlog.get_logger("concordat")
+print("ready")
+log.info("one", word="wörd")
+logging.getLogger("uvicorn").error("two")
+warnings.warn("three")
+thread = threading.Thread(target=lambda: 1 / 0)
+thread.start()
+thread.join()
+log.info("last")
+raise SystemExit(7)
+"""
+
+
+def test_everything_that_is_written_is_there_when_the_process_ends() -> None:
+    done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, check=False)
+    assert done.returncode == 7 and done.stdout == b"ready\n"
+    said = done.stderr.decode()
+    places = [said.index(word) for word in ("wörd", "two", "three", "ZeroDivision", '"last"')]
+    assert places == sorted(places)
+
+
+def test_a_full_disk_under_the_log_and_closed_streams_stop_nobody() -> None:
+    needs_device("/dev/full")
+    for streams in (">/dev/full 2>/dev/full", ">&- 2>&-"):
+        command = ["sh", "-c", f'exec "$@" {streams}', "sh", sys.executable, "-c", PROGRAM]
+        assert subprocess.run(command, check=False).returncode == 7

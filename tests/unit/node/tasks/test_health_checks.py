@@ -1,0 +1,140 @@
+"""Health checks of a node's files: when each warns, and when it has failed."""
+
+import json
+import subprocess
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.x509.oid import NameOID
+from support.in_process_cluster import founded
+from support.requirements import needs_tool
+
+from node.config import Config, load_config
+from node.peers import Missing
+from node.tasks.health_checks import (
+    DAY_MS,
+    NOTE_MS,
+    Disk,
+    HealthCheck,
+    PeerState,
+    clocks_check,
+    full_ms,
+    local_checks,
+    note_free,
+    peers_check,
+)
+
+NOW_MS = 1_800_000_000_000
+AWAY = Missing("nobody listens there", "Does that node run?")
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Config:
+    """A founded node that does not run."""
+    return load_config(founded(tmp_path) / "node.toml")
+
+
+def check(config: Config, name: str) -> HealthCheck:
+    """Return one of the checks. Those that found something say what to do."""
+    [found] = [each for each in local_checks(config, now_ms=NOW_MS) if each.name == name]
+    assert (found.state == "ok") == (not found.remedy)
+    return found
+
+
+@pytest.mark.parametrize(("days", "state"), [(-1, "failed"), (3, "warning"), (60, "ok")])
+def test_tokens_and_certificates_warn_two_weeks_before_they_expire(
+    config: Config, days: int, state: str
+) -> None:
+    until = datetime.fromtimestamp(NOW_MS / 1000, UTC) + timedelta(days=days)
+    (config.base / "apps.pem").write_bytes(certificate(config.base / "apps.key", until))
+    tokens = json.loads((config.base / "tokens.json").read_text())
+    for token in tokens:
+        token["expires_at_ms"] = NOW_MS + days * DAY_MS
+    (config.base / "tokens.json").write_text(json.dumps(tokens))
+    text = config.file.read_text()
+    files = '[http]\ntls_certificate = "apps.pem"\ntls_key = "apps.key"'
+    config.file.write_text(text.replace("[http]", files))
+    changed = load_config(config.file)
+    assert check(changed, "tokens").state == check(changed, "certificate").state == state
+
+
+def test_a_certificate_whose_end_cannot_be_read_stops_no_other_check(config: Config) -> None:
+    """OpenSSL loads this form, and the library that reads the date does not."""
+    needs_tool("openssl")
+    plain = certificate(config.base / "apps.key", datetime.fromtimestamp(NOW_MS / 1000, UTC))
+    trusted = ["openssl", "x509", "-trustout", "-out", config.base / "apps.pem"]
+    subprocess.run(trusted, input=plain, check=True)
+    files = '[http]\ntls_certificate = "apps.pem"\ntls_key = "apps.key"'
+    config.file.write_text(config.file.read_text().replace("[http]", files))
+    changed = load_config(config.file)
+    assert "openssl x509" in check(changed, "certificate").remedy
+    assert check(changed, "keys").state == "ok"
+
+
+def certificate(key_path: Path, until: datetime) -> bytes:
+    """Make a certificate that expires then, and write its key."""
+    key = Ed25519PrivateKey.generate()
+    key_path.write_bytes(
+        key.private_bytes(
+            serialization.Encoding.PEM,
+            serialization.PrivateFormat.PKCS8,
+            serialization.NoEncryption(),
+        )
+    )
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "node")])
+    made = x509.CertificateBuilder(name, name, key.public_key(), 1)
+    made = made.not_valid_before(until - timedelta(days=90)).not_valid_after(until)
+    return made.sign(key, None).public_bytes(serialization.Encoding.PEM)
+
+
+@pytest.mark.parametrize(("days", "state"), [(1, "ok"), (4, "warning"), (None, "warning")])
+def test_a_backup_is_due_after_three_days(config: Config, days: int | None, state: str) -> None:
+    spool = config.path(config.node.spool)
+    spool.mkdir()
+    if days is not None:
+        (spool / "backup.made").write_text(str(NOW_MS - days * DAY_MS))
+    assert check(config, "backup").state == state
+
+
+def test_a_disk_is_full_when_its_present_loss_has_used_it_up() -> None:
+    disk = Disk("data", Path("/"), free_bytes=60, size_bytes=100)
+    notes = [(NOW_MS - 4 * DAY_MS, {"data": 100}), (NOW_MS - 2 * DAY_MS, {"data": 60})]
+    assert full_ms(disk, notes, now_ms=NOW_MS) == NOW_MS + 6 * DAY_MS
+    assert full_ms(disk, notes[1:], now_ms=NOW_MS) == 0  # it does not fill
+    assert full_ms(disk, [(NOW_MS - 1, {"data": 100})], now_ms=NOW_MS) == 0  # nobody knows yet
+
+
+def test_a_disk_that_fills_is_a_warning_and_then_a_failure(config: Config) -> None:
+    spool = config.path(config.node.spool)
+    spool.mkdir()
+    assert check(config, "disk").state == "ok"
+    note_free(config, now_ms=NOW_MS - DAY_MS)
+    note_free(config, now_ms=NOW_MS - DAY_MS + NOTE_MS - 1)  # too soon after the first
+    [[time_ms, free]] = json.loads((spool / "free.json").read_text())
+    for factor, state in ((2, "failed"), (1.1, "warning"), (1, "ok")):
+        more = {name: int(size * factor) for name, size in free.items()}
+        (spool / "free.json").write_text(json.dumps([[time_ms, more]]))
+        assert check(config, "disk").state == state
+    (spool / "free.json").write_text("damaged")
+    assert check(config, "disk").state == "ok"
+
+
+def test_a_department_counts_as_connected_by_one_of_its_nodes() -> None:
+    first, second = PeerState("health", "a:1", AWAY), PeerState("health", "b:1", None)
+    third = PeerState("tourism", "c:1", AWAY)
+    found = peers_check([first, second, third])
+    assert found.state == "warning" and found.text.startswith("1 of 2 other departments")
+    assert "tourism at c:1: nobody listens there" in found.text and found.remedy == AWAY.remedy
+    assert peers_check([third]).state == "failed"
+    assert peers_check([second]).state == peers_check([]).state == "ok"
+
+
+def test_a_wrong_clock_is_this_machines_or_the_others() -> None:
+    late = PeerState("health", "a:1", None, apart_ms=-5_000)
+    found = clocks_check([late], own_apart_ms=0, tolerance_ms=2_000)
+    assert (found.state, found.text) == ("warning", "health's clock is 5.0 s behind this machine's")
+    assert clocks_check([late], own_apart_ms=5_000, tolerance_ms=2_000).state == "failed"

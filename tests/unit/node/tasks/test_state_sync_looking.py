@@ -1,0 +1,34 @@
+"""`node.tasks.state_sync`: when a node looks for a member's state."""
+
+import asyncio
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from node.tasks import state_sync
+
+
+@pytest.mark.parametrize("before", [None, SimpleNamespace()])
+def test_a_node_of_a_continued_ledger_never_gives_its_store_away(
+    monkeypatch: pytest.MonkeyPatch, before: object
+) -> None:
+    monkeypatch.setattr(state_sync, "LOOK_S", 0.0)
+
+    async def offered(_: object) -> str:
+        return "member"
+
+    monkeypatch.setattr(state_sync, "find_offer", offered)
+    replica = SimpleNamespace(
+        blocks_behind=1_000, chain=SimpleNamespace(tip=SimpleNamespace(height=5))
+    )
+    node: Any = SimpleNamespace(genesis=SimpleNamespace(before=before), replica=replica)
+
+    async def look() -> str | None:
+        try:
+            async with asyncio.timeout(0.1):
+                return await state_sync.find_giver(node, tried=False)
+        except TimeoutError:
+            return None
+
+    assert asyncio.run(look()) == ("member" if before is None else None)

@@ -1,0 +1,85 @@
+"""`node.tasks.successor_ledger`: a peer that answers slowly keeps no other from proving a new
+ledger.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator
+from threading import get_ident
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import MagicMock
+
+import pytest
+from support.factories import START_MS, Consortium
+
+from contracts.consortium import genesis_state
+from contracts.successor_ledger import continuing_genesis
+from ledger.checkpoints import Certificate, Checkpoint, Cosignature
+from ledger.errors import Malformed
+from ledger.genesis import GenesisFile
+from node.peers.rpc import PeerUnavailable
+from node.runtime.transport import ReplicaTransport
+from node.tasks import successor_ledger
+
+
+def test_a_genesis_file_that_never_ends_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(successor_ledger, "AGAIN_S", 0.01)
+
+    async def dripping(*_: object, **__: object) -> AsyncIterator[bytes]:
+        yield b"{"
+        await asyncio.Event().wait()
+
+    async def ask() -> None:
+        node: Any = SimpleNamespace(network=SimpleNamespace(call=dripping))
+        async with asyncio.timeout(30):
+            await successor_ledger._ask(node, b"peer")
+
+    with pytest.raises(PeerUnavailable):
+        asyncio.run(ask())
+
+
+@pytest.mark.parametrize("signing", [0, 3])
+def test_only_a_genesis_that_known_departments_signed_is_checked_and_in_a_thread(
+    monkeypatch: pytest.MonkeyPatch, signing: int
+) -> None:
+    city = Consortium()
+    state = genesis_state(city.genesis_file.genesis)
+    end = Checkpoint(city.ledger_id, 9, 20, b"r" * 32)
+    file = continuing_genesis(
+        city.genesis_file,
+        state,
+        Certificate.of(end, [Cosignature(city.node_ids[0], 1, bytes(64))]),
+        voters=city.node_ids,
+        created_ms=START_MS,
+    )
+    names = city.departments[:signing]
+    file = file.merged(file.signed(name, city.record_signer(name)) for name in names)
+    checked_in: list[int] = []
+    monkeypatch.setattr(GenesisFile, "check", lambda _: checked_in.append(get_ident()))
+
+    async def serving(*_: object, **__: object) -> AsyncIterator[bytes]:
+        yield file.to_json()
+
+    node: Any = SimpleNamespace(
+        network=SimpleNamespace(call=serving),
+        ledger_id=city.ledger_id,
+        executed_view=lambda: state,
+    )
+    if signing:
+        assert asyncio.run(successor_ledger._ask(node, b"peer")) == file
+        assert get_ident() not in checked_in and len(checked_in) == 1
+    else:
+        with pytest.raises(Malformed, match="too few of the departments"):
+            asyncio.run(successor_ledger._ask(node, b"peer"))
+        assert not checked_in
+
+
+def test_a_peer_that_has_moved_to_this_ledger_is_not_asked_for_another() -> None:
+    async def scenario() -> None:
+        transport = ReplicaTransport(MagicMock(), MagicMock(), MagicMock(), list_peers=list)
+        transport.on_problem("ledger-continued", "another one", b"peer")
+        assert transport.continued_by == {b"peer"}
+        transport.on_connected(b"peer", 2)
+        assert not transport.continued_by
+
+    asyncio.run(scenario())

@@ -1,0 +1,429 @@
+"""`node.tasks.usage_stats` counts certified blocks as `audit sql` does."""
+
+import random
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import count
+from pathlib import Path
+
+import pytest
+from support.factories import START_MS, Consortium
+from support.leveldb_ledger import RIGHT, Recorder, dataset
+
+from audit.reports.anomalies import MISSING_MIN, alerts
+from audit.reports.queries import QUESTIONS, Database
+from audit.reports.tables import make_tables
+from audit.reports.usage_stats import GrantNames, Usage
+from contracts import exchanges
+from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, WorkingDays
+from contracts.grants import GrantAmend, GrantApprove, GrantReply, GrantRequest
+from contracts.limits import Limits
+from ledger.attachments import items_root
+from ledger.codec import Format, encode
+from node.console.views.dataset_usage import assets_of
+from node.console.views.service_levels import departments_of, services_of, total
+from node.http.pagination import offered
+from node.replica.ports import Accepted
+from node.storage.leveldb import StateView
+from node.tasks import usage_stats
+from node.tasks.usage_stats import FILE, Rested, TallyFile, TallyReader
+
+CONSUMERS = ("housing", "tourism", "transport")
+CODES = ("rate-exceeded", "grant-suspended", "source-unavailable")
+ALWAYS = (0, START_MS + 100 * DAY_MS)
+BY_SQL = """
+    SELECT grant_id,
+        (SELECT sum(exchanges) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
+        (SELECT sum(rows) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
+        (SELECT sum(size_bytes) FROM receipt_lines l WHERE l.grant_id = g.grant_id),
+        (SELECT sum(subjects) FROM receipts r WHERE r.grant_id = g.grant_id),
+        (SELECT count(*) FROM halves h WHERE h.grant_id = g.grant_id AND half = 'acknowledgement'),
+        (SELECT count(*) FROM halves h WHERE h.grant_id = g.grant_id AND half = 'void'),
+        (SELECT sum(count) FROM halves h WHERE h.grant_id = g.grant_id AND half = 'denial'
+            AND code <> 'source-unavailable'),
+        (SELECT sum(count) FROM halves h WHERE h.grant_id = g.grant_id AND half = 'denial'
+            AND code = 'source-unavailable')
+    FROM grants g ORDER BY grant_id
+"""
+
+
+class Ledger:
+    """A ledger with a grant for each consumer on health's dataset, and random exchanges."""
+
+    def __init__(self, folder: Path, seed: int = 1) -> None:
+        self.random = random.Random(seed)
+        self.consortium = Consortium(("health", *CONSUMERS), voter_count=1)
+        self.recorder = Recorder(folder, self.consortium)
+        self.path = folder / FILE
+        self.numbers = 0
+        self.recorder.put(dataset(self.consortium, "health", "patients"))
+        self.grants = {self.grant(name): name for name in CONSUMERS}
+        self.received: dict[bytes, list[tuple[bytes, bytes]]] = {each: [] for each in self.grants}
+
+    @property
+    def height(self) -> int:
+        certificate = self.recorder.replica.certificate
+        assert certificate is not None
+        return certificate.height
+
+    def open(self) -> TallyFile:
+        return TallyFile(self.path, self.consortium.ledger_id, 0)
+
+    def count(self) -> TallyReader:
+        """Count everything, in as many steps as it takes."""
+        file = self.open()
+        while file.count(self.recorder.store, self.height)[1]:
+            pass
+        file.close()
+        return TallyReader(self.path)
+
+    def grant(self, consumer: str) -> bytes:
+        grant_id = self.put(consumer, "grant.request", self.asked("name"))
+        self.put("health", "grant.approve", GrantApprove(grant_id))
+        return grant_id
+
+    def asked(self, *fields: str, description: str = "a test") -> GrantRequest:
+        return GrantRequest(
+            provider="health",
+            dataset="patients",
+            fields=fields,
+            purpose=RIGHT[1],
+            description=description,
+            legal_basis=RIGHT[2],
+            legal_reference="none",
+            valid_from_ms=START_MS,
+            valid_until_ms=START_MS + 30 * DAY_MS,
+            limits=Limits(),
+            onward=False,
+        )
+
+    def put(self, by: str, kind: str, body: Format, items: tuple[bytes, ...] = ()) -> bytes:
+        """Put a record on the ledger that was made a moment ago. Returns its id."""
+        self.numbers += 1
+        record = self.consortium.record(
+            by,
+            kind,
+            body,
+            items=items,
+            created_ms=self.recorder.clock.time_ms - self.random.randrange(300),
+            nonce=self.numbers.to_bytes(16, "big"),
+        )
+        outcome = self.recorder.put(record)
+        assert isinstance(outcome, Accepted), outcome
+        return record.record_id
+
+    def exchange(
+        self,
+        grant_id: bytes,
+        *,
+        number: int = 0,
+        rows: int = 20,
+        people: int = 50,
+        right: tuple[int, str, str] = RIGHT,
+    ) -> None:
+        """Receipt a number of exchanges, or some. rows, people: of each."""
+        made = [
+            exchanges.Receipt(
+                self.random.randbytes(32), *[bytes(32)] * 3, rows, 10_000, people, bytes(32)
+            )
+            for _ in range(number or self.random.randint(1, 5))
+        ]
+        items = tuple(map(encode, made))
+        counts = (len(items), rows * len(items), 10_000 * len(items))
+        line = exchanges.ReceiptLine(grant_id, *right, *counts, items_root(items))
+        record_id = self.put("health", "exchange.receipts", exchanges.Receipts((line,)), items)
+        self.received[grant_id] += [(each.exchange_id, record_id) for each in made]
+
+    def settle(self, grant_id: bytes) -> None:
+        """Acknowledge an exchange, or void it."""
+        if not self.received[grant_id]:
+            return
+        exchange_id, record_id = self.received[grant_id].pop()
+        if self.random.random() < 0.8:
+            item = encode(exchanges.Acknowledgement(exchange_id, record_id, bytes(32), bytes(32)))
+            body = exchanges.Acknowledgements((exchanges.Line(grant_id, 1, items_root([item])),))
+            self.put(self.grants[grant_id], "exchange.acknowledgements", body, (item,))
+        else:
+            item = encode(exchanges.Void(exchange_id, record_id, 0, "the connection broke"))
+            void = exchanges.Voids((exchanges.Line(grant_id, 1, items_root([item])),))
+            self.put("health", "exchange.voids", void, (item,))
+
+    def deny(self, grant_id: bytes, code: str | None = None, *, number: int | None = None) -> None:
+        code = code or self.random.choice(CODES)
+        number = number or self.random.randint(1, 9)
+        item = encode(
+            exchanges.Denial(self.random.randbytes(32), "housing", bytes(32), code, number)
+        )
+        body = exchanges.Denials((exchanges.Line(grant_id, 1, items_root([item])),))
+        self.put("health", "exchange.denials", body, (item,))
+
+    def wait(self, time_ms: int) -> None:
+        """Let time pass. The leader steps down after such a leap of its clock, and leads again."""
+        self.recorder.clock.time_ms += time_ms
+        self.recorder.tick(30)
+
+    def live(self, days: int) -> None:
+        """Let some days pass with exchanges."""
+        for _ in range(6 * days):
+            self.wait(DAY_MS // 6 + self.random.randrange(60_000))
+            for grant_id in self.grants:
+                self.random.choice((self.exchange, self.settle, self.deny))(grant_id)
+
+
+@pytest.fixture
+def ledger(tmp_path: Path) -> Iterator[Ledger]:
+    made = Ledger(tmp_path / "data")
+    yield made
+    made.recorder.close()
+
+
+def test_a_busy_ledger_is_counted_as_audit_sql_counts_it(
+    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(usage_stats, "STEP_LEAVES", 7)  # so that it takes many steps
+    ledger.live(days=5)
+    reader = ledger.count()
+    tables = make_tables(ledger.recorder.store, ledger.consortium.genesis_file)
+    with Database(tables) as database:
+        expected = database.ask(BY_SQL).rows
+        hourly = database.ask(
+            "SELECT count(DISTINCT time_ms // 60000) FROM receipt_lines WHERE time_ms >= $since",
+            {"since": tables.time_ms - DAY_MS},
+        ).rows[0][0]
+    counted = {use.line.grant_id: use.tally.values()[:8] for use in reader.uses(*ALWAYS)}
+    assert [(each, *counted[each]) for each in sorted(counted)] == [
+        tuple(value or 0 for value in row) for row in expected
+    ]
+    assert all(use.purposes[0][:3] == RIGHT for use in reader.uses(*ALWAYS))
+    moments = reader.course(tables.time_ms - DAY_MS, tables.time_ms + 1)
+    assert len([each for each in moments if each.tally.exchanges]) == hourly
+
+
+def test_the_pages_of_the_city_show_what_an_auditor_counts(ledger: Ledger) -> None:
+    ledger.recorder.put(dataset(ledger.consortium, "health", "beds"))
+    ledger.live(days=3)
+    grant_id = next(iter(ledger.grants))
+    ledger.put("housing", "grant.amend", GrantAmend(grant_id, ledger.asked("id_number", "name")))
+    ledger.put("health", "grant.approve", GrantApprove(grant_id, version=2))
+    ledger.exchange(grant_id, right=(2, *RIGHT[1:]))
+    unused = ledger.put("housing", "grant.request", ledger.asked("name", description="spare"))
+    ledger.put("health", "grant.approve", GrantApprove(unused))
+    refused = ledger.put("tourism", "grant.request", ledger.asked("name"))
+    ledger.put("health", "grant.refuse", GrantReply(refused, "no law allows it"))
+    reader, view = ledger.count(), StateView(ledger.recorder.store)
+    tables = make_tables(ledger.recorder.store, ledger.consortium.genesis_file)
+    until_ms = reader.reached().time_ms + 1
+    for since_ms in (0, until_ms // DAY_MS * DAY_MS):
+        period = (since_ms, until_ms)
+        with Database(tables) as database:
+            times = dict(zip(("from_ms", "to_ms"), period, strict=True))
+            services, assets, departments = (
+                database.ask(QUESTIONS[name].sql, times).rows
+                for name in ("services", "assets", "departments")
+            )
+        uses = reader.grants(*period)
+        shown = [
+            (row.consumer, row.name, len(row.providers), row.usage) for row in services_of(uses)
+        ]
+        shown.append((None, None, 1, total(reader.course(*period))))
+        assert services == [
+            (*names, each.exchanges, each.fields, each.unanswered, each.mean_answer_ms)
+            for *names, each in shown
+        ]
+        assert assets == [
+            (
+                f"health/{each.dataset.offer.name}",
+                *(each.usage.people, each.usage.exchanges, each.services, ",".join(each.unread)),
+            )
+            for each in assets_of(offered(view), uses, reader.fields_read(*period))
+        ]
+        members = departments_of(view, uses)
+        assert sorted(row[1:] for row in departments) == sorted((m.gave, m.got) for m in members)
+        assert "spare" in {row.name for row in services_of(uses) if not row.usage.exchanges}
+        assert reader.refused(*period, limit=9) == (refused.hex(),)
+
+
+def test_a_day_is_watched_beside_the_same_hours_of_past_weeks(ledger: Ledger) -> None:
+    grant_id, other, _ = ledger.grants
+    first_ms = ledger.recorder.clock.time_ms
+    ledger.exchange(other, number=8)
+    for number in (1, 2, 3):
+        ledger.exchange(grant_id, number=number)
+        ledger.wait(7 * DAY_MS)
+    ledger.exchange(grant_id, number=9)
+    day, reader = ledger.recorder.clock.time_ms // DAY_MS, ledger.count()
+    (watched,) = reader.watched(day, closed=[], own="health")
+    assert watched.line == GrantNames(grant_id.hex(), "housing", "health", "health/patients")
+    assert [counts.exchanges for counts in watched.hours.values()] == [9]
+    assert [watched.past[hour] for hour in sorted(watched.past)] == [1, 2, 3]
+    assert (watched.before.exchanges, watched.before.people_most) == (6, 50)
+    assert watched.first_ms is not None and watched.first_ms - first_ms < 60_000
+
+
+def test_a_long_answer_has_the_lines_with_most_exchanges(
+    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for number, grant_id in enumerate(ledger.grants, start=1):
+        ledger.exchange(grant_id, number=number)
+    ledger.deny(bytes(32))
+    monkeypatch.setattr(usage_stats, "USES_MAX", 2)
+    reader = ledger.count()
+    assert [each.tally.exchanges for each in reader.uses(*ALWAYS)] == [3, 2]
+    assert reader.changes((0, 1), ALWAYS) == (), "nobody knows whether they are new"
+
+
+def test_only_grants_that_may_stand_out_are_watched(
+    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for grant_id in ledger.grants:
+        ledger.exchange(grant_id, number=1, people=1)
+    day, reader = ledger.recorder.clock.time_ms // DAY_MS, ledger.count()
+    assert reader.watched(day, closed=[], own="housing") == ()
+    every = reader.watched(day, closed=[], own="health")
+    assert len(every) == len(ledger.grants)
+    closed = list(every[0].hours)
+    assert reader.watched(day, closed=closed, own="housing") == every
+    monkeypatch.setattr(usage_stats, "WATCHED_MAX", 2)
+    assert len(reader.watched(day, closed=closed, own="housing")) == 2
+
+
+def test_what_takes_long_to_find_is_found_again_only_after_a_rest(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    rested, found = Rested[int](), count()
+    monkeypatch.setattr(usage_stats, "REST", 2**40)
+    assert [rested.get(lambda: next(found)) for _ in range(3)] == [0, 0, 0]
+    rested = Rested()
+    monkeypatch.setattr(usage_stats, "REST", 0)
+    assert [rested.get(lambda: next(found)) for _ in range(3)] == [1, 2, 3]
+
+
+def test_counting_goes_on_where_it_ended(ledger: Ledger) -> None:
+    ledger.live(days=1)
+    file = ledger.open()
+    file.count(ledger.recorder.store, ledger.height // 2)
+    file.close()
+    ledger.live(days=3)
+    answers = ledger.count().uses(*ALWAYS)
+    ledger.path.unlink()
+    assert ledger.count().uses(*ALWAYS) == answers
+
+
+@pytest.mark.parametrize("damage", [b"", b"no database", None])
+def test_a_damaged_or_foreign_file_is_made_anew(ledger: Ledger, damage: bytes | None) -> None:
+    ledger.live(days=1)
+    answers = ledger.count().uses(*ALWAYS)
+    if damage is None:
+        TallyFile(ledger.path, bytes(32), 0).close()
+    else:
+        ledger.path.write_bytes(damage)
+    assert ledger.count().uses(*ALWAYS) == answers
+
+
+def test_minutes_stay_for_two_days_and_days_for_ever(ledger: Ledger) -> None:
+    ledger.live(days=5)
+    reader = ledger.count()
+    with closing(sqlite3.connect(ledger.path)) as db:
+        ((oldest,),) = db.execute("SELECT min(at) FROM tallies WHERE span = 0").fetchall()
+    newest_ms = reader.reached().time_ms
+    assert newest_ms - 2 * DAY_MS - 60_000 <= oldest * 60_000
+    assert len(reader.course(*ALWAYS)) >= 5
+
+
+def test_a_line_stands_still_without_receipts(ledger: Ledger) -> None:
+    first, second, _ = ledger.grants
+    ledger.exchange(first)
+    ledger.deny(first)
+    ledger.deny(second, "grant-suspended", number=3)
+    ledger.deny(second, "source-unavailable", number=4)
+    ledger.deny(bytes(32), "unknown-grant", number=5)
+    since_ms, until_ms = ledger.recorder.clock.time_ms - 1_000, ledger.recorder.clock.time_ms + 1
+    uses = ledger.count().uses(since_ms, until_ms)
+    stopped, unknown = (use for use in uses if use.tally.stands_still)
+    assert (unknown.line, unknown.tally) == (GrantNames("", "", "health", ""), Usage(denied=5))
+    assert (stopped.line.consumer, stopped.tally) == ("tourism", Usage(denied=3, failed=4))
+    assert stopped.codes == {"source-unavailable": 4, "grant-suspended": 3}
+
+
+def test_absurd_numbers_of_one_provider_leave_the_others_countable(ledger: Ledger) -> None:
+    for grant_id in ledger.grants:
+        ledger.exchange(grant_id, number=1, rows=2**62)
+    reader = ledger.count()
+    assert len(reader.uses(*ALWAYS)) == 3
+    [day] = reader.course(*ALWAYS)
+    assert day.tally.rows == 2**63 - 1
+
+
+def test_a_provider_that_invents_codes_fills_no_table(
+    ledger: Ledger, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(usage_stats, "CODES_MAX", 3)
+    first = next(iter(ledger.grants))
+    for number in range(4):
+        ledger.deny(first, f"invented-{number}", number=1)
+    ledger.count()
+    ledger.deny(first, "invented-5", number=1)
+    ledger.deny(first, "invented-0", number=1)
+    (use,) = ledger.count().uses(*ALWAYS)
+    assert use.codes == {"invented-0": 2, "invented-1": 1, "invented-2": 1, "other": 2}
+    assert use.tally.failed == 6
+
+
+def test_an_acknowledgement_of_a_later_record_makes_no_time_negative(ledger: Ledger) -> None:
+    first = next(iter(ledger.grants))
+    ledger.exchange(first)
+    later = dataset(ledger.consortium, "health", "beds")
+    item = encode(exchanges.Acknowledgement(bytes(32), later.record_id, bytes(32), bytes(32)))
+    body = exchanges.Acknowledgements((exchanges.Line(first, 1, items_root([item])),))
+    ledger.put("housing", "exchange.acknowledgements", body, (item,))
+    ledger.wait(5_000)
+    assert isinstance(ledger.recorder.put(later), Accepted)
+    (use,) = ledger.count().uses(*ALWAYS)
+    assert use.tally.mean_acknowledge_ms == 0
+
+
+def test_two_weeks_are_compared(ledger: Ledger) -> None:
+    first = next(iter(ledger.grants))
+    week_ms, start_ms = 7 * DAY_MS, ledger.recorder.clock.time_ms
+    ledger.exchange(first)
+    ledger.wait(week_ms)
+    ledger.exchange(first)
+    ledger.exchange(first)
+    reader = ledger.count()
+    (change,) = reader.changes(
+        (start_ms, start_ms + 1), (start_ms + week_ms, start_ms + week_ms + 1)
+    )
+    assert change.before.exchanges > 0 and change.after.exchanges > 0
+    [use] = reader.uses(*ALWAYS)
+    assert use.tally == change.before.plus(change.after)
+
+
+def test_waiting_times_are_those_of_the_blocks(ledger: Ledger) -> None:
+    first = next(iter(ledger.grants))
+    ledger.exchange(first)
+    ledger.wait(2_500)
+    exchange_id, record_id = ledger.received[first][0]
+    item = encode(exchanges.Acknowledgement(exchange_id, record_id, bytes(32), bytes(32)))
+    body = exchanges.Acknowledgements((exchanges.Line(first, 1, items_root([item])),))
+    ledger.put("housing", "exchange.acknowledgements", body, (item,))
+    (use,) = ledger.count().uses(*ALWAYS)
+    assert use.tally.mean_acknowledge_ms == 2_500
+    assert use.tally.mean_receipt_ms is not None
+    assert use.tally.mean_receipt_ms < 300
+
+
+def test_answers_of_the_last_minute_of_a_day_are_settled_on_that_day(ledger: Ledger) -> None:
+    first = next(iter(ledger.grants))
+    now_ms = ledger.recorder.clock.time_ms
+    day = now_ms // DAY_MS
+    ledger.wait((day + 1) * DAY_MS - now_ms - 30_000)
+    ledger.exchange(first, number=2 * MISSING_MIN)
+    ledger.wait(60_000)
+    while ledger.received[first]:
+        ledger.settle(first)
+    reader, days = ledger.count(), WorkingDays.of(DEFAULT_CALENDAR)
+    (watched,) = reader.watched(day, closed=[], own="health")
+    (usage,) = watched.hours.values()
+    assert (usage.exchanges, usage.acknowledged + usage.voided) == (2 * MISSING_MIN, 0)
+    assert alerts([watched], day, now_ms=(day + 2) * DAY_MS, days=days) == ()

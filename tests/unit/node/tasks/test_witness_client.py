@@ -1,0 +1,33 @@
+"""`node.tasks.witness_client`: a witness that answers slowly keeps no other waiting."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from types import SimpleNamespace
+from typing import Any
+
+import httpx2
+
+from ledger.notes import Note
+from node.tasks.witness_client import Witnessed
+
+
+class Dripping(httpx2.AsyncByteStream):
+    """An answer that has begun and never ends."""
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
+        yield b"1"
+        await asyncio.Event().wait()
+
+
+def test_a_witness_whose_answer_never_ends_is_given_up() -> None:
+    url = "http://witness"
+    node: Any = SimpleNamespace(config=SimpleNamespace(witness=SimpleNamespace(timeout_ms=100)))
+    certificate: Any = SimpleNamespace(tree_size=1)
+
+    async def ask() -> tuple[object, ...]:
+        transport = httpx2.MockTransport(lambda _: httpx2.Response(200, stream=Dripping()))
+        async with httpx2.AsyncClient(transport=transport) as http, asyncio.timeout(30):
+            witnessed = Witnessed(node, {url: ()})
+            return await witnessed._ask(http, url, Note(b"origin\n1\nroot\n", ()), certificate)
+
+    assert asyncio.run(ask()) == ()
