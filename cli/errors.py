@@ -6,7 +6,7 @@ import duckdb
 
 from audit.sources import leveldb
 from audit.verify.verifier import Unreadable
-from audit.verify.workers import Unjudged
+from audit.verify.workers import WorkersUnavailable
 from cli.audit.open_ledger import unreadable
 from cli.output import Failure
 from ledger.errors import LedgerError
@@ -18,7 +18,7 @@ def explained(error: Exception) -> Failure | None:
     """Explain an error and what to do, or return None for a defect or a closed output."""
     if isinstance(error, Unreadable):
         return unreadable(error)
-    if isinstance(error, LedgerError | Unjudged):
+    if isinstance(error, LedgerError | WorkersUnavailable):
         return Failure(str(error), error.remedy)
     if isinstance(error, duckdb.Error | leveldb.Error):
         return Failure(f"a temporary store fails: {error}", _ABOUT_FILES)

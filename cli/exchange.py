@@ -6,14 +6,14 @@ from typing import Any
 import click
 
 from cli.client import Client, ReasonOption, connect, node_options
-from cli.lazy_group import Commands
+from cli.lazy_group import LazyCommands
 from cli.output import Failure, JsonOption, console, emit_json, table
 from cli.write_options import DryOption
 from contracts.catalogue import INTEGER
 from contracts.refusals import moment
 
 
-@click.group(commands=Commands({"import-xroad": "cli.import_xroad:import_xroad"}))
+@click.group(commands=LazyCommands({"import-xroad": "cli.import_xroad:import_xroad"}))
 def exchange() -> None:
     """Exchanges of data under grants."""
 

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 
-class Commands(UserDict[str, Any]):
+class LazyCommands(UserDict[str, Any]):
     """A group's commands by name. Each is a command, or the "module:attribute" that holds it."""
 
     def __getitem__(self, name: str) -> Any:
@@ -15,7 +15,7 @@ class Commands(UserDict[str, Any]):
         return resolve_name(found) if isinstance(found, str) else found
 
 
-class Guarded(click.Group):
+class ErrorHandlingGroup(click.Group):
     """A group that turns unexpected errors of its commands into advice on what to do."""
 
     def invoke(self, ctx: click.Context) -> Any:

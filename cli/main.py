@@ -6,13 +6,13 @@ from types import FrameType
 
 import click
 
-from cli.lazy_group import Commands, Guarded
+from cli.lazy_group import ErrorHandlingGroup, LazyCommands
 
 
 @click.group(
-    cls=Guarded,
+    cls=ErrorHandlingGroup,
     context_settings={"help_option_names": ["-h", "--help"]},
-    commands=Commands(
+    commands=LazyCommands(
         {
             "dataset": "cli.dataset:dataset",
             "emergency": "cli.grant:emergency",
@@ -44,7 +44,7 @@ def _end(number: int, _: FrameType | None) -> None:
 
 
 @main.group(
-    commands=Commands(
+    commands=LazyCommands(
         {
             "ask": "cli.audit.ask:ask",
             "blame": "cli.audit.compare:blame_command",
@@ -71,7 +71,7 @@ def audit() -> None:
 
 
 @main.group(
-    commands=Commands(
+    commands=LazyCommands(
         {
             "add-key": "cli.consortium.proposals:add_key",
             "recover-key": "cli.consortium.proposals:recover_key",

@@ -29,7 +29,7 @@ UNIX_MS_MIN = 10**12
 """From here on (2001) a number of milliseconds is a time. Less is a duration."""
 
 
-class Screen(Console):
+class SafeConsole(Console):
     """A console that shows every text as it is: others wrote much of it."""
 
     def render_str(self, text: str, **options: Any) -> Text:
@@ -37,9 +37,9 @@ class Screen(Console):
         return super().render_str(visible(text.replace("\r\n", "\n"), kept="\n\t"), **options)
 
 
-console = Screen(highlight=False, markup=False, emoji=False, soft_wrap=True)
-_unbounded = Screen(highlight=False, markup=False, emoji=False, width=WIDTH_MAX)
-errors = Screen(stderr=True, highlight=False, markup=False, emoji=False, soft_wrap=True)
+console = SafeConsole(highlight=False, markup=False, emoji=False, soft_wrap=True)
+_unbounded = SafeConsole(highlight=False, markup=False, emoji=False, width=WIDTH_MAX)
+errors = SafeConsole(stderr=True, highlight=False, markup=False, emoji=False, soft_wrap=True)
 
 
 def one_line(text: str) -> str:

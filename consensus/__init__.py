@@ -104,7 +104,7 @@ proposals for tests and first drivers.
 """
 
 from consensus.core import Raft
-from consensus.leader import Flow, PeerProgress
+from consensus.leader import PeerProgress, ProgressState
 from consensus.log import LogStorage
 from consensus.ready import (
     EntryVerdict,
@@ -115,7 +115,7 @@ from consensus.ready import (
     ReadState,
     Ready,
     ReplacementRefused,
-    SnapshotWanted,
+    SnapshotRequest,
     SoftState,
     TransferRefused,
     Unwritten,
@@ -141,7 +141,6 @@ __all__ = [
     "EntryPoint",
     "EntryVerdict",
     "Equivocation",
-    "Flow",
     "HardState",
     "LogEntry",
     "LogStorage",
@@ -149,6 +148,7 @@ __all__ = [
     "NodeId",
     "OutgoingMessage",
     "PeerProgress",
+    "ProgressState",
     "ProposalRefused",
     "Proposals",
     "Raft",
@@ -158,7 +158,7 @@ __all__ = [
     "ReplacementRefused",
     "Role",
     "Settings",
-    "SnapshotWanted",
+    "SnapshotRequest",
     "SoftState",
     "Term",
     "Tick",

@@ -38,8 +38,8 @@ from collections.abc import Callable
 
 from consensus import messages as m
 from consensus.elections import LATE_WAITS, ElectionTimer, VoteCount, is_opened, valid_consents
-from consensus.follower import Following
-from consensus.leader import Leading, PeerProgress
+from consensus.follower import Follower
+from consensus.leader import Leader, PeerProgress
 from consensus.log import Log, LogStorage, Outbox
 from consensus.reads import Reads
 from consensus.ready import (
@@ -125,9 +125,9 @@ class Raft:
         self._led_term = Term(0)  # the last one in which this node knew a leader
         self._ballot = VoteCount()
         self._timer = ElectionTimer(self._draw())
-        self._leading: Leading | None = None
+        self._leading: Leader | None = None
         self._outbox = Outbox(self._log, hard)
-        self._following = Following(
+        self._following = Follower(
             self._log, proposals, send=self._outbox.send, send_durably=self._send_durably
         )
         self._reads = Reads(node_id, settings, self._outbox.send, first_number=random_ticks(2**62))
@@ -673,7 +673,7 @@ class Raft:
         self._role = Role.LEADER
         self._leader = self._node_id
         self._timer.heard()
-        self._leading = Leading(
+        self._leading = Leader(
             node_id=self._node_id,
             term=self._term,
             settings=self._settings,

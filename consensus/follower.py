@@ -35,7 +35,7 @@ from consensus.ready import (
     Evidence,
     Proposals,
     ReplacementRefused,
-    SnapshotWanted,
+    SnapshotRequest,
 )
 from consensus.types import EntryPoint, LogEntry, Logged, NodeId, RaftIndex, Term
 
@@ -195,7 +195,7 @@ def _signed_twice(log: Log, logged: Logged, previous_hash: bytes) -> Equivocatio
     return None
 
 
-class Following:
+class Follower:
     """The follower's part of a node.
 
     send(to, message): sends at once. send_durably(to, message): waits until everything that the
@@ -227,7 +227,7 @@ class Following:
         self._send_durably = send_durably
         self._distrusted_term: Term | None = None
         self.evidence: list[Evidence] = []
-        self.wanted: SnapshotWanted | None = None
+        self.wanted: SnapshotRequest | None = None
 
     def trusts(self, term: Term) -> bool:
         """Return False if the leader of `term` was caught in a lie."""
@@ -240,7 +240,7 @@ class Following:
         if received.evidence and received.answer is FollowerAnswer.IGNORED:
             self._distrusted_term = Term(append.term)
         if received.early is not None and received.early.index <= append.commit:
-            self.wanted = SnapshotWanted(sender, received.early)
+            self.wanted = SnapshotRequest(sender, received.early)
         match received.answer:
             case FollowerAnswer.MATCHED:
                 self.acknowledge(sender, append.term, received.index)
@@ -276,7 +276,7 @@ class Following:
             self._log.commit_to(offer.index)
             self.acknowledge(sender, offer.term, RaftIndex(offer.index))
         else:
-            self.wanted = SnapshotWanted(sender, point)
+            self.wanted = SnapshotRequest(sender, point)
 
     def acknowledge(self, leader: NodeId, term: int, index: int) -> None:
         """Tell the leader that the log is durable up to `index`, once it is.

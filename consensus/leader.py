@@ -78,7 +78,7 @@ Without it, a peer's answers alone could make the leader send its whole window o
 """
 
 
-class Flow(Enum):
+class ProgressState(Enum):
     """The flow-control states of a peer."""
 
     PROBE = "probe"
@@ -113,7 +113,7 @@ class PeerProgress:
     def __init__(self, *, next_index: int) -> None:
         self.match = RaftIndex(0)
         self.next = RaftIndex(next_index)
-        self.flow = Flow.PROBE
+        self.flow = ProgressState.PROBE
         self.silent_ticks = 0
         self.quiet_heartbeats = 0
         self.offered = RaftIndex(0)
@@ -130,9 +130,9 @@ class PeerProgress:
         """Return True if the window has room for more entries (R24)."""
         if self.again_bytes >= AGAIN_BYTES_MAX and self.next <= self.reached:
             return False
-        if self.flow is Flow.REPLICATE:
+        if self.flow is ProgressState.REPLICATE:
             return len(self.in_flight) < messages_max and self.in_flight_bytes < bytes_max
-        return self.flow is Flow.PROBE and not self.in_flight
+        return self.flow is ProgressState.PROBE and not self.in_flight
 
     def sent(self, *, last_index: int, size_bytes: int) -> None:
         """Record an append that waits for an answer. It has entries unless it is a probe."""
@@ -142,7 +142,7 @@ class PeerProgress:
         self.reached = max(self.reached, RaftIndex(last_index))
         self.in_flight.append((last_index, size_bytes))
         self.in_flight_bytes += size_bytes
-        if self.flow is Flow.REPLICATE:
+        if self.flow is ProgressState.REPLICATE:
             self.next = RaftIndex(last_index + 1)
 
     def tick(self) -> None:
@@ -161,8 +161,8 @@ class PeerProgress:
         stale = index < self.match
         self.match = max(self.match, RaftIndex(index))
         self.next = max(self.next, RaftIndex(index + 1))
-        if self.flow is not Flow.REPLICATE and not stale:
-            self._enter(Flow.REPLICATE)
+        if self.flow is not ProgressState.REPLICATE and not stale:
+            self._enter(ProgressState.REPLICATE)
             self.next = RaftIndex(self.match + 1)
 
     def refused(self, *, previous_index: int, agree_index: int) -> bool:
@@ -173,16 +173,16 @@ class PeerProgress:
         Refusals that are older than an acknowledgement are stale and change nothing (R17). A peer
         that refuses what it has acknowledged has lost its log; it is probed once a heartbeat.
         """
-        if self.flow is Flow.SNAPSHOT:
+        if self.flow is ProgressState.SNAPSHOT:
             return False
-        if self.flow is Flow.REPLICATE:
+        if self.flow is ProgressState.REPLICATE:
             if previous_index <= self.match:
                 return False
         elif previous_index != self.next - 1:
             return False
         before = self.next
         self.next = RaftIndex(max(min(previous_index, agree_index + 1), self.match + 1))
-        self._enter(Flow.PROBE)
+        self._enter(ProgressState.PROBE)
         return self.next < before
 
     def heard(self) -> bool:
@@ -191,30 +191,30 @@ class PeerProgress:
         Returns True if the leader should send or ask again (R23).
         """
         if not self.in_flight:
-            return self.flow is Flow.PROBE or self.next <= self.reached
+            return self.flow is ProgressState.PROBE or self.next <= self.reached
         self.quiet_heartbeats += 1
-        patience = QUIET_HEARTBEATS if self.flow is Flow.REPLICATE else 1
+        patience = QUIET_HEARTBEATS if self.flow is ProgressState.REPLICATE else 1
         if self.quiet_heartbeats < patience + self.in_flight_bytes // QUIET_BYTES:
             return False
         self.quiet_heartbeats = 0
-        if self.flow is Flow.PROBE:
+        if self.flow is ProgressState.PROBE:
             self.lost()
         return True
 
     def lost(self) -> None:
         """Probe the peer from now on, because messages in flight may be lost."""
-        if self.flow is Flow.REPLICATE:
+        if self.flow is ProgressState.REPLICATE:
             self.next = RaftIndex(self.match + 1)
-        if self.flow is not Flow.SNAPSHOT:
-            self._enter(Flow.PROBE)
+        if self.flow is not ProgressState.SNAPSHOT:
+            self._enter(ProgressState.PROBE)
 
     def offer(self, index: int) -> None:
         """Record a snapshot offer at `index`, made because the peer's next entry is compacted."""
-        self._enter(Flow.SNAPSHOT)
+        self._enter(ProgressState.SNAPSHOT)
         self.offered = RaftIndex(index)
         self.next = RaftIndex(index + 1)
 
-    def _enter(self, flow: Flow) -> None:
+    def _enter(self, flow: ProgressState) -> None:
         self.flow = flow
         self.quiet_heartbeats = 0
         self.in_flight.clear()
@@ -267,7 +267,7 @@ class Replicator:
         always answered.
         """
         progress = self.peers[peer]
-        if progress.flow is Flow.SNAPSHOT:
+        if progress.flow is ProgressState.SNAPSHOT:
             return None
         previous = self._log.point(progress.next - 1)
         if previous is None:
@@ -278,7 +278,9 @@ class Replicator:
             messages_max=self._settings.in_flight_messages_max,
             bytes_max=self._settings.in_flight_bytes_max,
         ):
-            entries = self._slice(progress.next, last, is_probe=progress.flow is Flow.PROBE)
+            entries = self._slice(
+                progress.next, last, is_probe=progress.flow is ProgressState.PROBE
+            )
         if entries:
             progress.sent(last_index=entries[-1].index, size_bytes=data_bytes(entries))
         elif not tells and not asks:
@@ -356,7 +358,7 @@ ENTRY_FRAME_BYTES = 64
 """Bytes counted for an entry in addition to its data, as in `consensus.log.data_bytes`."""
 
 
-class Leading:
+class Leader:
     """One term of a leader. It ends with the term, or when a method says that it is over.
 
     next_consents: a majority's consents to the next term; empty until they are gathered.
@@ -493,7 +495,9 @@ class Leading:
         held = [peer for peer, each in self.peers.items() if each.again_bytes >= AGAIN_BYTES_MAX]
         self._replicator.tick()
         for peer in held:
-            if self.peers[peer].flow is Flow.REPLICATE:  # a probe waits for a heartbeat's answer
+            if (
+                self.peers[peer].flow is ProgressState.REPLICATE
+            ):  # a probe waits for a heartbeat's answer
                 self._feed(peer)
         if self._settings.check_quorum and not is_quorum(
             self._configuration, self._replicator.active()
@@ -510,7 +514,7 @@ class Leading:
             self._heartbeat(self._configuration.learners)
             self._refused_early.clear()
             for peer, progress in self.peers.items():
-                if progress.flow is Flow.SNAPSHOT:
+                if progress.flow is ProgressState.SNAPSHOT:
                     self._outbox.send(peer, self._replicator.offer(peer))
         self._since_heartbeat += 1
         if self._since_heartbeat >= self._settings.heartbeat_ticks:
@@ -523,7 +527,9 @@ class Leading:
         """Return the learners that get every heartbeat, because a lost probe waits for one."""
         learners = self._configuration.learners if self._since_renewal else ()
         return [
-            peer for peer in learners if peer in self.peers and self.peers[peer].flow is Flow.PROBE
+            peer
+            for peer in learners
+            if peer in self.peers and self.peers[peer].flow is ProgressState.PROBE
         ]
 
     def _heartbeat(self, members: Iterable[NodeId]) -> None:
@@ -591,7 +597,7 @@ class Leading:
             return
         progress = self.peers[peer]
         progress.lost()
-        if progress.flow is Flow.SNAPSHOT:
+        if progress.flow is ProgressState.SNAPSHOT:
             self._outbox.send(peer, self._replicator.offer(peer))
             return
         is_held = self._log.compacted.index < progress.next <= self._log.last
@@ -639,7 +645,7 @@ class Leading:
         the next heartbeat.
         """
         if reply.index < self._log.compacted.index:
-            if progress.flow is Flow.SNAPSHOT and reply.index >= progress.offered:
+            if progress.flow is ProgressState.SNAPSHOT and reply.index >= progress.offered:
                 self._outbox.send(sender, self._replicator.offer(sender))
             return
         point = self._log.point(reply.index)
@@ -651,7 +657,7 @@ class Leading:
                 self._feed(sender)
             return
         self._refused_early.discard(sender)
-        late = progress.flow is not Flow.REPLICATE and self._committed_own
+        late = progress.flow is not ProgressState.REPLICATE and self._committed_own
         progress.acknowledged(reply.index)
         if not self.advance_commit():
             self._feed(sender, tells=late)

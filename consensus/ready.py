@@ -136,7 +136,7 @@ class SoftState(msgspec.Struct, frozen=True):
     leader: NodeId | None
 
 
-class SnapshotWanted(msgspec.Struct, frozen=True):
+class SnapshotRequest(msgspec.Struct, frozen=True):
     """A request for the state at `point` or later.
 
     The leader has compacted entries this node lacks.
@@ -162,7 +162,7 @@ class Ready(msgspec.Struct, frozen=True):
     reads: tuple[ReadState, ...]
     evidence: tuple[Evidence, ...]
     soft_state: SoftState | None
-    snapshot: SnapshotWanted | None
+    snapshot: SnapshotRequest | None
 
 
 NOTHING = Ready((), (), (), (), None, None)

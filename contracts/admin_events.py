@@ -19,7 +19,7 @@ ABOUT_LENGTH_MAX = 100
 """Limit of the characters of each of them."""
 
 
-class NodeAct(Format, frozen=True):
+class AdminEvent(Format, frozen=True):
     """Body of `node.act`. The author is the node's department; the record names who acted, by
     pseudonym, and when.
 
@@ -39,7 +39,7 @@ class NodeAct(Format, frozen=True):
     reason: Annotated[str, Meta(max_length=500)]
 
 
-def note(context: Context, body: NodeAct) -> Refusal | None:
+def note(context: Context, body: AdminEvent) -> Refusal | None:
     """Record an act. The ledger itself is the list of them, so the state does not change."""
     del context, body
     return None

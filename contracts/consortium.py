@@ -37,7 +37,7 @@ from contracts.state import (
     setting_key,
     supports_key,
 )
-from ledger.blocks import Step, VoterSets
+from ledger.blocks import ConfigChange, VoterSets
 from ledger.checkpoints import signatures_needed
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import BadKey, LaterVersion, LedgerError, Malformed
@@ -459,20 +459,20 @@ def target_voters(view: View) -> tuple[NodeId, ...]:
     return _node_ids(view, TARGET_VOTERS)
 
 
-def next_step(view: View, voters: VoterSets) -> Step | None:
+def next_step(view: View, voters: VoterSets) -> ConfigChange | None:
     """Return the configuration step that is due after a block, or None.
 
     view, voters: as of that block. The replica decides when to propose the step.
     """
     if voters.incoming:
-        return Step("leave-joint", voters.incoming, ())
+        return ConfigChange("leave-joint", voters.incoming, ())
     target = target_voters(view)
     if target == voters.voters:
         return None
-    return Step("enter-joint", voters.voters, target)
+    return ConfigChange("enter-joint", voters.voters, target)
 
 
-def voters_after(view: View, voters: VoterSets, step: Step | None) -> VoterSets:
+def voters_after(view: View, voters: VoterSets, step: ConfigChange | None) -> VoterSets:
     """Return the voters in force once an entry's step is executed.
 
     view, voters: as of the block before. A step that is not due changes nothing.
@@ -482,14 +482,16 @@ def voters_after(view: View, voters: VoterSets, step: Step | None) -> VoterSets:
     return VoterSets(step.voters, step.incoming)
 
 
-def step_between(before: VoterSets, after: VoterSets) -> Step | None:
+def step_between(before: VoterSets, after: VoterSets) -> ConfigChange | None:
     """Return the step that changes the voters from `before` to `after`, or None if they are equal.
 
     `voters_after` tells whether that step was due.
     """
     if before == after:
         return None
-    return Step("enter-joint" if after.incoming else "leave-joint", after.voters, after.incoming)
+    return ConfigChange(
+        "enter-joint" if after.incoming else "leave-joint", after.voters, after.incoming
+    )
 
 
 # The number of the rules in force, and how it rises while the ledger runs.

@@ -33,7 +33,7 @@ from contracts.state import Context, View, receipts_list
 from contracts.vocabularies import TermName
 from ledger.attachments import items_root
 from ledger.codec import Decoder, Format, encode
-from ledger.records import Attached
+from ledger.records import AttachmentRef
 from ledger.tree import leaf_hashes, root_of
 from ledger.types import Hash, Identifier, Natural, PublicKey, Signature
 
@@ -302,7 +302,7 @@ def _other_right(value: Grant, version: int, purpose: str, legal_basis: str) -> 
     return None
 
 
-def announced_fault(lines: Sequence[ReceiptLine | Line], announced: Attached) -> str | None:
+def announced_fault(lines: Sequence[ReceiptLine | Line], announced: AttachmentRef) -> str | None:
     """Explain why an attachment cannot belong to these lines, by its announcement alone.
 
     Returns None if it may. A single line covers every item, so its count and root are those of the

@@ -71,7 +71,7 @@ class Withdraw(Format, frozen=True):
     proposal_id: Hash
 
 
-class Cast(Format, frozen=True):
+class CastVote(Format, frozen=True):
     """A department's newest ballot on a proposal. created_ms: of its record."""
 
     department: Identifier
@@ -95,7 +95,7 @@ class Proposal(Format, frozen=True):
     opened_height: Natural
     decided_height: Natural
     expires_ms: Natural
-    ballots: Annotated[tuple[Cast, ...], Meta(max_length=DEPARTMENTS_MAX)]
+    ballots: Annotated[tuple[CastVote, ...], Meta(max_length=DEPARTMENTS_MAX)]
 
 
 _PROPOSAL: Decoder[Proposal] = Decoder(Proposal, what="proposal", bytes_max=256 * 1024)
@@ -190,7 +190,7 @@ def propose(context: Context, body: Propose) -> Refusal | None:
         opened_height=context.height,
         decided_height=context.height,
         expires_ms=context.time_ms + context.setting("proposal-validity-ms"),
-        ballots=(Cast(context.department, True, context.created_ms),),
+        ballots=(CastVote(context.department, True, context.created_ms),),
     )
     ids = encode((*still_open, context.record_id))
     context.state.put(open_proposals_key(context.department), ids)
@@ -206,7 +206,7 @@ def ballot(context: Context, body: Ballot) -> Refusal | None:
     known = _open(context, body.proposal_id)
     if isinstance(known, Refusal):
         return known
-    cast = Cast(context.department, body.approves, context.created_ms)
+    cast = CastVote(context.department, body.approves, context.created_ms)
     ballots = {each.department: each for each in known.ballots}
     before = ballots.get(context.department)
     if before is not None and context.created_ms < before.created_ms:

@@ -11,7 +11,6 @@ from contracts.catalogue import PEOPLES_USES, Dataset, dataset
 from contracts.consortium import member, out_of_force, share_a_signer
 from contracts.grants import (
     DISCLOSURE_FIELDS,
-    Act,
     Deferral,
     Emergency,
     Grant,
@@ -20,9 +19,10 @@ from contracts.grants import (
     GrantApprove,
     GrantDecision,
     GrantDefer,
+    GrantEvent,
     GrantReply,
     GrantRequest,
-    Pending,
+    PendingVersion,
     Stage,
     Status,
     Suspension,
@@ -37,9 +37,9 @@ from contracts.state import Context, View, acts_list, grants_list, held_list
 from contracts.vocabularies import unknown_terms
 
 
-def act_of(context: Context) -> Act:
+def act_of(context: Context) -> GrantEvent:
     """Return the act of this record: its author, place and time."""
-    return Act(context.height, context.time_ms, context.department, context.actor)
+    return GrantEvent(context.height, context.time_ms, context.department, context.actor)
 
 
 def move(context: Context, value: Grant) -> None:
@@ -219,7 +219,7 @@ def approve(context: Context, body: GrantApprove) -> Refusal | None:
 
 
 def _allowed(
-    context: Context, known: Grant, pending: Pending, body: GrantApprove
+    context: Context, known: Grant, pending: PendingVersion, body: GrantApprove
 ) -> GrantRequest | Refusal:
     """Return what this approval and all earlier ones allow, or refuse a part that is none."""
     so_far = pending.allowed or known.asked
@@ -417,7 +417,7 @@ def _drop(context: Context, known: Grant, after: Status, reason: str) -> None:
         move(context, msgspec.structs.replace(known, pending=None))
 
 
-def _stage(context: Context, known: Grant, pending: Pending, stage: Stage) -> None:
+def _stage(context: Context, known: Grant, pending: PendingVersion, stage: Stage) -> None:
     moved = msgspec.structs.replace(pending, stage=stage)
     move(context, msgspec.structs.replace(known, pending=moved))
 
@@ -434,7 +434,7 @@ def _held(context: Context, grant_id: bytes) -> Grant | Refusal:
 
 def _waiting(
     context: Context, grant_id: bytes, version: int, stages: tuple[Stage, ...]
-) -> tuple[Grant, Pending] | Refusal:
+) -> tuple[Grant, PendingVersion] | Refusal:
     """Return a grant and its waiting version, if the number and the stage are these."""
     known = grant(context.state, grant_id)
     if known is None:
@@ -451,7 +451,7 @@ def _waiting(
 
 def _decidable(
     context: Context, grant_id: bytes, version: int, stages: tuple[Stage, ...]
-) -> tuple[Grant, Pending] | Refusal:
+) -> tuple[Grant, PendingVersion] | Refusal:
     """Return a grant and its waiting version, if the author is one of its deciders."""
     known = grant(context.state, grant_id)
     if known is not None:
@@ -466,7 +466,7 @@ def _decidable(
 
 def _own_waiting(
     context: Context, body: GrantReply, stages: tuple[Stage, ...]
-) -> tuple[Grant, Pending] | Refusal:
+) -> tuple[Grant, PendingVersion] | Refusal:
     """Return a grant and its waiting version, if the author is the consumer."""
     known = _held(context, body.grant_id)
     if isinstance(known, Refusal):
@@ -476,14 +476,14 @@ def _own_waiting(
 
 def _pending(
     context: Context, asked: GrantRequest | None, offered: Dataset, *, version: int
-) -> Pending | Refusal:
+) -> PendingVersion | Refusal:
     """Let a version wait for its decision, or refuse it if a co-approver can never decide it."""
     for name in offered.offer.co_approvers:
         absent = out_of_force(context.state, name)
         if absent is not None and absent.code == "department-retired":
             detail = f"{name} was to approve grants on {offered.publisher}/{offered.offer.name}"
             return Refusal("department-retired", detail)
-    return Pending(
+    return PendingVersion(
         version=version,
         request=asked,
         sharing=offered.offer.sharing,

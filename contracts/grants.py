@@ -98,7 +98,7 @@ class GrantAccept(Format, frozen=True):
     version: Natural = 1
 
 
-class Part(Format, frozen=True):
+class PartialApproval(Format, frozen=True):
     """A part of a request, which a decider approves in place of the whole.
 
     fields: some or all of the requested ones, sorted. valid_until_ms: not after the requested end.
@@ -121,7 +121,7 @@ class GrantApprove(Format, frozen=True):
 
     grant_id: Hash
     version: Natural = 1
-    part: Part | None = None
+    part: PartialApproval | None = None
 
 
 class GrantReply(Format, frozen=True):
@@ -164,7 +164,7 @@ Status = Literal["requested", "approved", "suspended", "refused", "revoked", "wi
 Stage = Literal["received", "in-review", "information-asked"]
 
 
-class Act(Format, frozen=True):
+class GrantEvent(Format, frozen=True):
     """An action on a grant: its author, place and time.
 
     time_ms: the block's. actor: pseudonymous, as the record says.
@@ -176,7 +176,7 @@ class Act(Format, frozen=True):
     actor: str
 
 
-class Pending(Format, frozen=True):
+class PendingVersion(Format, frozen=True):
     """A version that waits for its decision.
 
     request: None for the first version, which is the grant's own. sharing: the dataset's class when
@@ -192,7 +192,7 @@ class Pending(Format, frozen=True):
     co_approvers: Departments
     stage: Stage
     approved_by: Departments
-    asked: Act
+    asked: GrantEvent
     clock_from_ms: Natural
     allowed: GrantRequest | None = None
 
@@ -206,7 +206,7 @@ class Review(Format, frozen=True):
 
     verdict: Literal["justified", "unjustified"]
     findings: Reason
-    act: Act
+    act: GrantEvent
 
 
 class Emergency(Format, frozen=True):
@@ -217,7 +217,7 @@ class Emergency(Format, frozen=True):
     """
 
     situation: Reason
-    confirmed: Act | None
+    confirmed: GrantEvent | None
     review_due_ms: Natural
     review: Review | None
 
@@ -227,14 +227,14 @@ class Deferral(Format, frozen=True):
 
     until_ms: Natural
     reason: Reason
-    act: Act
+    act: GrantEvent
 
 
 class Suspension(Format, frozen=True):
     """A department's suspension of a grant."""
 
     reason: Reason
-    act: Act
+    act: GrantEvent
 
 
 class Grant(Format, frozen=True):
@@ -264,9 +264,9 @@ class Grant(Format, frozen=True):
     co_approvers: Departments
     status: Status
     reason: str
-    requested: Act
-    decided: Act
-    pending: Pending | None
+    requested: GrantEvent
+    decided: GrantEvent
+    pending: PendingVersion | None
     emergency: Emergency | None
     total: Counts = Counts()
     before: Counts = Counts()
@@ -376,7 +376,7 @@ def put_grant(context: Context, value: Grant) -> None:
     context.state.put_value(grant_key(value.grant_id), value)
 
 
-def narrowed(request: GrantRequest, part: Part) -> GrantRequest | str:
+def narrowed(request: GrantRequest, part: PartialApproval) -> GrantRequest | str:
     """Return what both a request and a part allow, or explain why nothing is left.
 
     No validity that has ended is refused here.
@@ -396,7 +396,7 @@ def narrowed(request: GrantRequest, part: Part) -> GrantRequest | str:
     )
 
 
-def beyond_request(request: GrantRequest, part: Part) -> str | None:
+def beyond_request(request: GrantRequest, part: PartialApproval) -> str | None:
     """Explain which of a part's rights was not requested. Returns None if all were."""
     extra = sorted(set(part.fields) - set(request.fields))
     if extra:
@@ -531,7 +531,7 @@ def exhausted(value: Grant, more: Counts, *, time_ms: int) -> Refusal | None:
     return None
 
 
-def due_ms(view: View, pending: Pending) -> int | None:
+def due_ms(view: View, pending: PendingVersion) -> int | None:
     """Return the time by which the deciders have to act, or None while they wait for the consumer.
 
     A request that is not accepted for review yet has the shorter of two limits.
@@ -545,7 +545,7 @@ def due_ms(view: View, pending: Pending) -> int | None:
     return working_days(view).deadline_ms(from_ms=pending.clock_from_ms, days=days)
 
 
-class Turn(NamedTuple):
+class NextAction(NamedTuple):
     """The next action on a grant, and the departments that have to take it.
 
     departments: sorted. Each has to act if the action is `decide`, otherwise one of them. due_ms:
@@ -557,15 +557,15 @@ class Turn(NamedTuple):
     due_ms: int | None
 
 
-def turn(view: View, value: Grant, *, time_ms: int) -> Turn | None:
+def turn(view: View, value: Grant, *, time_ms: int) -> NextAction | None:
     """Return the action that the grant waits for, or None if it waits for none."""
     pending, emergency = value.pending, value.emergency
     if pending is not None:
         if pending.stage == "information-asked":
-            return Turn((value.consumer,), "answer", None)
+            return NextAction((value.consumer,), "answer", None)
         deciders = pending.deciders(value.request.provider)
         left = tuple(each for each in deciders if each not in pending.approved_by)
-        return Turn(left, "decide", due_ms(view, pending))
+        return NextAction(left, "decide", due_ms(view, pending))
     if emergency is None:
         return None
     others = tuple(sorted((value.request.provider, *value.co_approvers)))
@@ -574,8 +574,10 @@ def turn(view: View, value: Grant, *, time_ms: int) -> Turn | None:
         assert lapse_ms is not None, "genesis sets it"
         due = value.requested.time_ms + int.from_bytes(lapse_ms, "big")
         waits = value.status == "requested" and time_ms < due
-        return Turn(others, "confirm", due) if waits else None
-    return Turn(others, "review", emergency.review_due_ms) if emergency.review is None else None
+        return NextAction(others, "confirm", due) if waits else None
+    return (
+        NextAction(others, "review", emergency.review_due_ms) if emergency.review is None else None
+    )
 
 
 def overdue(view: View, value: Grant, *, time_ms: int) -> bool:

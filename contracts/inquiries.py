@@ -12,7 +12,7 @@ import msgspec
 
 from contracts.consortium import member
 from contracts.grant_lifecycle import act_of
-from contracts.grants import Act, Reason, grant
+from contracts.grants import GrantEvent, Reason, grant
 from contracts.refusals import Refusal
 from contracts.state import Context, View, asked_list, question_key, questions_list, read
 from ledger.codec import Decoder, Format
@@ -50,7 +50,7 @@ class GivenAnswer(Format, frozen=True):
 
     record_id: Hash
     reason: Reason
-    act: Act
+    act: GrantEvent
 
 
 class QuestionState(Format, frozen=True):
@@ -59,7 +59,7 @@ class QuestionState(Format, frozen=True):
 
     question_id: Hash
     asked: QuestionAsk
-    act: Act
+    act: GrantEvent
     answer: GivenAnswer | None
 
 

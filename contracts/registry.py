@@ -82,7 +82,7 @@ CONTRACTS: Mapping[str, Contract] = {
         consortium.NodeSupports, consortium.supports, while_suspended=True, by_host=False
     ),
     "node.move": _contract(keys.NodeMove, keys.move, while_suspended=True, by_host=False),
-    "node.act": _contract(admin_events.NodeAct, admin_events.note, while_suspended=True),
+    "node.act": _contract(admin_events.AdminEvent, admin_events.note, while_suspended=True),
     "document.publish": _contract(
         shared_documents.DocumentPublish, shared_documents.publish, "document"
     ),

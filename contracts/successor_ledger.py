@@ -25,10 +25,10 @@ from ledger.checkpoints import Certificate, Checkpoint, check_certificate
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.genesis import (
-    Continued,
     EnrolledDepartment,
     Genesis,
     GenesisFile,
+    Predecessor,
     RecordKey,
     parse_genesis,
 )
@@ -59,7 +59,7 @@ def continuing_genesis(
         departments=tuple(_enrolled(view, name) for name in departments_in_force(view)),
         voters=tuple(sorted(voters)),
         settings=tuple(each for each in before.genesis.settings if each.name in _FIXED),
-        continues=Continued(
+        continues=Predecessor(
             certificate,
             tuple(file.ledger_id for file in before.lineage[:-1]),
             tuple(sorted(suspended)),

@@ -31,7 +31,7 @@ from msgspec import Meta
 from contracts.catalogue import PEOPLES_USES
 from contracts.consortium import departments_in_force, member, serving, share_a_signer
 from contracts.grant_lifecycle import act_of
-from contracts.grants import Act, Grant
+from contracts.grants import Grant, GrantEvent
 from contracts.refusals import Refusal, moment
 from contracts.state import (
     INDEXES_LIST,
@@ -80,7 +80,7 @@ class IndexState(Format, frozen=True):
 
     index: SubjectsIndex
     record_id: Hash
-    act: Act
+    act: GrantEvent
     before_ms: Natural
     confirmed: tuple[Identifier, ...] = ()
     differing: tuple[Identifier, ...] = ()

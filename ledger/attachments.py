@@ -14,7 +14,7 @@ from msgspec import Meta
 
 from ledger.codec import Decoder, encode
 from ledger.errors import Malformed
-from ledger.records import ATTACHED_BYTES_MAX, DOCUMENT_BYTES_MAX, Attached
+from ledger.records import ATTACHED_BYTES_MAX, DOCUMENT_BYTES_MAX, AttachmentRef
 from ledger.tree import leaf_hashes, root_of
 
 ITEMS_MAX = 10_000
@@ -36,7 +36,7 @@ def items_root(items: Sequence[bytes]) -> bytes:
     return root_of(leaf_hashes(items))
 
 
-def attach_items(items: Sequence[bytes], root: bytes | None = None) -> tuple[Attached, bytes]:
+def attach_items(items: Sequence[bytes], root: bytes | None = None) -> tuple[AttachmentRef, bytes]:
     """Return an attachment's description for the header, and its bytes.
 
     root: `items_root`, if known. Raises Malformed if the items are too many or too long.
@@ -44,10 +44,10 @@ def attach_items(items: Sequence[bytes], root: bytes | None = None) -> tuple[Att
     data = encode(tuple(items))
     _ITEMS.decode(data)
     digest = items_root(items) if root is None else root
-    return Attached(form="items", digest=digest, count=len(items), size_bytes=len(data)), data
+    return AttachmentRef(form="items", digest=digest, count=len(items), size_bytes=len(data)), data
 
 
-def attach_document(document: bytes) -> tuple[Attached, bytes]:
+def attach_document(document: bytes) -> tuple[AttachmentRef, bytes]:
     """Return a document's description for the header, and its bytes.
 
     Raises Malformed if too long.
@@ -55,7 +55,9 @@ def attach_document(document: bytes) -> tuple[Attached, bytes]:
     if len(document) > DOCUMENT_BYTES_MAX:
         raise Malformed("document", f"{len(document)} bytes, at most {DOCUMENT_BYTES_MAX} allowed")
     digest = sha256(document).digest()
-    return Attached(form="document", digest=digest, count=1, size_bytes=len(document)), document
+    return AttachmentRef(
+        form="document", digest=digest, count=1, size_bytes=len(document)
+    ), document
 
 
 def parse_items(data: bytes) -> tuple[bytes, ...]:
@@ -63,7 +65,7 @@ def parse_items(data: bytes) -> tuple[bytes, ...]:
     return _ITEMS.decode(data)
 
 
-def attached_fault(attached: Attached, data: bytes) -> str | None:
+def attached_fault(attached: AttachmentRef, data: bytes) -> str | None:
     """Explain why attached bytes do not fit their description. Returns None if they fit."""
     if len(data) != attached.size_bytes:
         return f"the header announces {attached.size_bytes} bytes, {len(data)} came"

@@ -32,7 +32,7 @@ ENTRY_BYTES_MAX = 8 * 1024 * 1024
 NodeSet = Annotated[tuple[NodeId, ...], Meta(min_length=1, max_length=64)]
 
 
-class Step(Format, frozen=True):
+class ConfigChange(Format, frozen=True):
     """A configuration step.
 
     voters: in force after it, sorted. incoming: the set that joins while joint, sorted; empty when
@@ -52,7 +52,7 @@ class Entry(Format, frozen=True):
     """
 
     time_ms: Natural
-    step: Step | None
+    step: ConfigChange | None
     records: Annotated[
         tuple[Annotated[bytes, Meta(max_length=RECORD_BYTES_MAX)], ...],
         Meta(max_length=ENTRY_RECORDS_MAX),

@@ -139,7 +139,7 @@ class Setting(Format, frozen=True):
     value: Natural
 
 
-class Continued(Format, frozen=True):
+class Predecessor(Format, frozen=True):
     """The ledger that a genesis continues.
 
     certificate: of its last certified block. The new ledger goes on from that block's height, tree
@@ -177,7 +177,7 @@ class Genesis(Format, frozen=True):
     voters: Annotated[tuple[NodeId, ...], Meta(min_length=1, max_length=64)]
     settings: tuple[Setting, ...]
     suite: Literal[1] = 1
-    continues: Continued | None = None
+    continues: Predecessor | None = None
 
     @property
     def height(self) -> int:

@@ -2,10 +2,10 @@
 
 `Recent` keeps recently used values.
 
-`Shares` lets an owner hold at most as much as is then still free. So one alone gets half, two get a
-third each, and so on. A newcomer always finds room. Owners need not be known beforehand. `Kept`
-does the same for things that newer ones replace. `shared` chooses the things of a list that has
-room for some.
+`FairQuota` lets an owner hold at most as much as is then still free. So one alone gets half, two
+get a third each, and so on. A newcomer always finds room. Owners need not be known beforehand.
+`FairEvictionIndex` does the same for things that newer ones replace. `shared` chooses the things of
+a list that has room for some.
 """
 
 from collections import Counter
@@ -53,7 +53,7 @@ class Recent(Generic[Key, Value]):
             young[key] = value
 
 
-class Shares(Generic[Owner]):
+class FairQuota(Generic[Owner]):
     """Amounts that owners hold of one limit, in any unit.
 
     total: the limit. It may change at any time; nobody has to give anything back for that.
@@ -103,15 +103,15 @@ class Shares(Generic[Owner]):
         self.used = 0
 
 
-class Kept(Generic[Key, Owner]):
+class FairEvictionIndex(Generic[Key, Owner]):
     """Keys of kept things, with a fair share for each owner. New things replace the owner's oldest.
 
     count_max, size_max: limits for all things together, size in any unit.
     """
 
     def __init__(self, *, count_max: int, size_max: int) -> None:
-        self._counts: Shares[Owner] = Shares(count_max)
-        self._sizes: Shares[Owner] = Shares(size_max)
+        self._counts: FairQuota[Owner] = FairQuota(count_max)
+        self._sizes: FairQuota[Owner] = FairQuota(size_max)
         self._owners: dict[Key, Owner] = {}
         self._of: dict[Owner, dict[Key, int]] = {}
 

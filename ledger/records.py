@@ -43,7 +43,7 @@ Kind = Annotated[str, Meta(pattern=r"\A[a-z][a-z-]{0,30}\.[a-z][a-z-]{0,30}\Z")]
 Actor = Annotated[str, Meta(min_length=1, max_length=128)]
 
 
-class Attached(Format, frozen=True):
+class AttachmentRef(Format, frozen=True):
     """The header's description of the bytes that are attached to it.
 
     form: a list of ordered items, or a document. digest: the items' RFC 6962 root, or the
@@ -77,7 +77,7 @@ class RecordHeader(Format, frozen=True):
     valid_until_ms: Natural
     nonce: Nonce
     body: msgspec.Raw
-    attached: Attached | None
+    attached: AttachmentRef | None
 
 
 class _RereadHeader(RecordHeader, frozen=True):

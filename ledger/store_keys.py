@@ -240,20 +240,20 @@ def evidence_key(number: int) -> bytes:
 Get: TypeAlias = Callable[[bytes], bytes | None]
 
 
-class Place(NamedTuple):
+class RecordLocation(NamedTuple):
     """The place of a record: the height of its block, and its leaf."""
 
     height: Height
     leaf_index: LeafIndex
 
 
-def find_record(get: Get, record_id: bytes) -> Place | None:
+def find_record(get: Get, record_id: bytes) -> RecordLocation | None:
     """Return the place of a record, or None if the ledger does not hold it."""
     value = get(record_key(record_id))
     if value is None:
         return None
     index, height = read_number(value[:8]), read_number(value[8:])
-    return Place(Height(height), LeafIndex(index))
+    return RecordLocation(Height(height), LeafIndex(index))
 
 
 def find_header(get: Get, height: int) -> LeafIndex | None:

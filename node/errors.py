@@ -50,7 +50,7 @@ class Unavailable(NodeError):
     """A missing or broken thing outside the node: a disk, a port, a file."""
 
 
-class NotCounted(NodeError):
+class StatsNotReady(NodeError):
     """A question about who reads data, before the node has counted that."""
 
     remedy = "Try again in a minute. If it stays so, see the node's log."
@@ -97,7 +97,7 @@ class BackupRefused(NodeError):
         super().__init__(f"the backup {self.fault}: {detail}")
 
 
-class BackupCutOff(BackupRefused):
+class BackupTruncated(BackupRefused):
     """A backup whose end is missing."""
 
     fault = "is cut off"
@@ -118,7 +118,7 @@ class BackupNewer(BackupRefused):
     remedy = "Install the version of Concordat that made the backup, or a later one."
 
 
-class BackupOfOthers(BackupRefused):
+class WrongBackupKey(BackupRefused):
     """A backup that another key opens."""
 
     fault = "is for another key"
@@ -152,7 +152,7 @@ def cannot_listen(whom: str, setting: str, address: str, error: OSError) -> Unav
 # Texts for people.
 
 
-class Text(str):
+class LocalizedText(str):
     """An English text that remembers its pattern and the values in it.
 
         Text("the last one was made on %(day)s", day="2027-01-31")
@@ -166,13 +166,13 @@ class Text(str):
     pattern: str
     values: dict[str, Any]
 
-    def __new__(cls, pattern: str, **values: Any) -> "Text":
+    def __new__(cls, pattern: str, **values: Any) -> "LocalizedText":
         """Put the values in place of each `%(name)s`. Without values, `%` is an ordinary sign."""
         made = super().__new__(cls, pattern % values if values else pattern)
         made.pattern, made.values = pattern, values
         return made
 
-    def __deepcopy__(self, _: object) -> "Text":
+    def __deepcopy__(self, _: object) -> "LocalizedText":
         return self  # like every string
 
 
@@ -180,5 +180,5 @@ def joined(texts: Sequence[str]) -> str:
     """Join texts with commas."""
     made = texts[0] if texts else ""
     for text in texts[1:]:
-        made = Text("%(first)s, %(then)s", first=made, then=text)
+        made = LocalizedText("%(first)s, %(then)s", first=made, then=text)
     return made

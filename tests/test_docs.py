@@ -23,7 +23,7 @@ from node.exchange.error_codes import FAILURES
 from node.http.problems import PROBLEMS
 from node.peers.frames import PEER_FAULTS
 from node.replica.alarms import ALARMS
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 
 ROOT = Path(__file__).resolve().parent.parent
 DOCS = ROOT / "docs"
@@ -90,7 +90,7 @@ def peer_codes() -> set[str]:
 
 def alarm_codes() -> set[str]:
     named = codes_in("node", "Alarm")
-    final = {standing.value for standing in Standing if standing.is_final}
+    final = {standing.value for standing in ReplicaStatus if standing.is_final}
     return named | final | {form.__name__ for form in get_args(Evidence)}
 
 

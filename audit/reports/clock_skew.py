@@ -24,7 +24,7 @@ APART_MS = 60_000
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ClockSample:
     """The clocks of one certified block.
 
     block_ms: its time. median_s: the median of its signers' clocks, Unix seconds. furthest: the
@@ -43,7 +43,7 @@ class Reading:
         return self.block_ms - 1_000 * self.median_s
 
 
-def readings(source: Readable, signatories: Signatories) -> Iterator[Reading]:
+def readings(source: Readable, signatories: Signatories) -> Iterator[ClockSample]:
     """Read the clocks of every kept certificate whose block is present, in order.
 
     signatories: the known nodes. Signatures of other nodes are skipped. Raises Malformed if the
@@ -67,7 +67,7 @@ def readings(source: Readable, signatories: Signatories) -> Iterator[Reading]:
 
 def _reading(
     header: BlockHeader, certificate: Certificate, signatories: Signatories
-) -> Reading | None:
+) -> ClockSample | None:
     clocks = sorted(
         (signatories[entry.node_id].department, entry.timestamp_s)
         for entry in certificate.signers
@@ -77,7 +77,7 @@ def _reading(
         return None
     median_s = median_low(clock_s for _, clock_s in clocks)
     name, furthest_s = max(clocks, key=lambda each: abs(each[1] - median_s))
-    return Reading(
+    return ClockSample(
         height=header.height,
         block_ms=header.time_ms,
         median_s=median_s,

@@ -37,7 +37,7 @@ class SentData:
 
 
 @dataclass(frozen=True, slots=True)
-class Sight:
+class Exposure:
     """A department that can have seen something, under one grant.
 
     how: "publishes" the data; "read" it; read data "derived" from it; or "may read" or "may derive"
@@ -58,7 +58,7 @@ class Sight:
 
 
 @dataclass(frozen=True, slots=True)
-class Holding:
+class HeldData:
     """The data that a department has of one dataset and could leak. grants: ids, sorted."""
 
     dataset: str
@@ -179,7 +179,7 @@ class Sharing:
 
     # Readers.
 
-    def reach(self, dataset: str, field: str | None = None) -> list[Sight]:
+    def reach(self, dataset: str, field: str | None = None) -> list[Exposure]:
         """List every department that can have seen a dataset or one of its fields, by department.
 
         Raises KeyError if the dataset does not exist or never had the field.
@@ -187,7 +187,7 @@ class Sharing:
         known = self.datasets[dataset]
         if field is not None and field not in known["fields"].split(","):
             raise KeyError(f"{dataset} has no field {field}")
-        sights = [Sight(known["dataset"].split("/")[0], "publishes", "", "", "", (dataset,))]
+        sights = [Exposure(known["dataset"].split("/")[0], "publishes", "", "", "", (dataset,))]
         lines: dict[str, list[SentData]] = {}
         for line in self.lines:
             if any(name == dataset and field in (None, each) for name, each in line.carried):
@@ -203,9 +203,9 @@ class Sharing:
 
     def _sight(
         self, grant_id: str, dataset: str, through: How, direct: How, lines: list[SentData]
-    ) -> Sight:
+    ) -> Exposure:
         grant = self.grants[grant_id]
-        return Sight(
+        return Exposure(
             department=grant["consumer"],
             how=direct if grant["dataset"] == dataset else through,
             grant_id=grant_id,
@@ -254,10 +254,10 @@ class Sharing:
 
     # Holdings.
 
-    def holdings(self, department: str) -> list[Holding]:
+    def holdings(self, department: str) -> list[HeldData]:
         """List all data that a leak at a department can expose, by dataset."""
         held = [
-            Holding(name, "publishes", row["classification"], tuple(row["fields"].split(",")), ())
+            HeldData(name, "publishes", row["classification"], tuple(row["fields"].split(",")), ())
             for name, row in self.datasets.items()
             if name.split("/")[0] == department
         ]
@@ -270,7 +270,7 @@ class Sharing:
         for (name, how), lines in parts.items():
             fields = {each for line in lines for of, each in line.carried if of == name}
             held.append(
-                Holding(
+                HeldData(
                     dataset=name,
                     how=how,
                     classification=self.datasets[name]["classification"],

@@ -18,12 +18,12 @@ from audit.reports.tables import SCHEMA, Row, Tables
 NO_LIMITS: Mapping[str, str] = {}
 
 
-class Unanswerable(Exception):
+class QueryError(Exception):
     """DuckDB refuses the query."""
 
 
 @dataclass(frozen=True, slots=True)
-class Question:
+class NamedQuery:
     """A query with its meaning.
 
     parameters: names of the values that a person has to give. period: True if it is about events
@@ -57,8 +57,8 @@ ALWAYS = (0, 2**62)
 """The period without a limit on either side, in milliseconds since 1970."""
 
 
-QUESTIONS: dict[str, Question] = {
-    "readers": Question(
+QUESTIONS: dict[str, NamedQuery] = {
+    "readers": NamedQuery(
         "Who read a dataset, when, under which grant, purpose and legal basis.",
         """SELECT g.consumer, grant_id, l.version, l.purpose, l.legal_basis, v.fields,
                   sum(l.exchanges)::BIGINT AS exchanges, sum(l.rows)::BIGINT AS rows,
@@ -71,7 +71,7 @@ QUESTIONS: dict[str, Question] = {
         period=True,
         listed=True,
     ),
-    "field-readers": Question(
+    "field-readers": NamedQuery(
         "Who read a field of a dataset.",
         """SELECT g.consumer, grant_id, l.version, l.purpose, l.legal_basis, v.fields,
                   sum(l.exchanges)::BIGINT AS exchanges, sum(l.rows)::BIGINT AS rows,
@@ -85,7 +85,7 @@ QUESTIONS: dict[str, Question] = {
         period=True,
         listed=True,
     ),
-    "timeline": Question(
+    "timeline": NamedQuery(
         "Every record about one grant, in the order of the ledger.",
         """SELECT r.height, r.time_ms, r.kind, r.department, r.actor, r.record_id
            FROM records r JOIN record_grants USING (record_id)
@@ -95,7 +95,7 @@ QUESTIONS: dict[str, Question] = {
         period=True,
         listed=True,
     ),
-    "exchanges": Question(
+    "exchanges": NamedQuery(
         "Each exchange under one grant: receipt, acknowledgement, void, and how it ended.",
         """SELECT *, CASE WHEN void_ms IS NOT NULL THEN 'voided'
                          WHEN acknowledged_ms IS NULL THEN 'not acknowledged'
@@ -112,7 +112,7 @@ QUESTIONS: dict[str, Question] = {
         period=True,
         items=True,
     ),
-    "activity": Question(
+    "activity": NamedQuery(
         "Everything that one department did.",
         """SELECT height, time_ms, kind, actor, record_id FROM records
            WHERE department = $department AND time_ms >= $from_ms AND time_ms < $to_ms
@@ -120,7 +120,7 @@ QUESTIONS: dict[str, Question] = {
         ("department",),
         period=True,
     ),
-    "official": Question(
+    "official": NamedQuery(
         "Requests, decisions and other records under one pseudonymous name.",
         """SELECT height, time_ms, kind, department, record_id FROM records
            WHERE actor = $actor AND time_ms >= $from_ms AND time_ms < $to_ms ORDER BY leaf_index""",
@@ -128,12 +128,12 @@ QUESTIONS: dict[str, Question] = {
         period=True,
         beyond=READS,
     ),
-    "unused": Question(
+    "unused": NamedQuery(
         "Grants that are approved and were never used.",
         """SELECT grant_id, consumer, dataset, purpose, decided_ms, valid_until_ms FROM grants
            WHERE status = 'approved' AND exchanges = 0 ORDER BY decided_ms, grant_id""",
     ),
-    "over-used": Question(
+    "over-used": NamedQuery(
         "Grants with a limit of which four fifths or more are used.",
         """SELECT grant_id, consumer, dataset, exchanges_used, exchanges_max, rows_used, rows_max,
                   size_bytes_used, size_bytes_max
@@ -144,7 +144,7 @@ QUESTIONS: dict[str, Question] = {
                   AND 5::HUGEINT * size_bytes_used >= 4::HUGEINT * size_bytes_max)
            ORDER BY grant_id""",
     ),
-    "expiring": Question(
+    "expiring": NamedQuery(
         "Approved grants that end within so many days of the ledger's time.",
         """SELECT grant_id, consumer, dataset, purpose, valid_until_ms FROM grants
            WHERE status = 'approved' AND valid_until_ms > getvariable('now_ms')
@@ -152,19 +152,19 @@ QUESTIONS: dict[str, Question] = {
            ORDER BY valid_until_ms, grant_id""",
         ("days",),
     ),
-    "deferred": Question(
+    "deferred": NamedQuery(
         "Grants whose exchanges persons do not see yet, or did not see for a while.",
         """SELECT grant_id, consumer, dataset, status, disclosed_from_ms,
                   disclosed_from_ms > getvariable('now_ms') AS is_deferred, exchanges
            FROM grants WHERE disclosure = 'deferred' ORDER BY disclosed_from_ms, grant_id""",
     ),
-    "indexes": Question(
+    "indexes": NamedQuery(
         "Each provider's newest index of uses, and who has counted it again.",
         """SELECT provider, until_ms, unopened, confirmed, differing FROM indexes
            QUALIFY row_number() OVER (PARTITION BY provider ORDER BY until_ms DESC) = 1
            ORDER BY provider""",
     ),
-    "refused": Question(
+    "refused": NamedQuery(
         "Attempts that were refused: denied exchanges, and grants that were not given.",
         """SELECT time_ms, 'exchange' AS what, consumer, code AS why,
                   -- Made-up counts may add up to more than Parquet has whole numbers for.
@@ -177,7 +177,7 @@ QUESTIONS: dict[str, Question] = {
         period=True,
         denials=True,
     ),
-    "emergencies": Question(
+    "emergencies": NamedQuery(
         "Grants that began as an emergency, and what was read under them.",
         """SELECT grant_id, consumer, dataset, status, requested_ms, exchanges, rows
            FROM (SELECT *, requested_ms AS time_ms FROM grants WHERE emergency)
@@ -185,13 +185,13 @@ QUESTIONS: dict[str, Question] = {
         period=True,
         listed=True,
     ),
-    "node-acts": Question(
+    "node-acts": NamedQuery(
         "Acts at nodes that others cannot see, such as looks at people's identifiers.",
         """SELECT height, time_ms, department, actor, act, about, reason, record_id FROM node_acts
            WHERE time_ms >= $from_ms AND time_ms < $to_ms ORDER BY height, record_id""",
         period=True,
     ),
-    "services": Question(
+    "services": NamedQuery(
         "Each service, a consumer's purpose in words, and how it is used. The last row has all.",
         """WITH given AS (
              SELECT grant_id, sum(exchanges) AS answers,
@@ -226,7 +226,7 @@ QUESTIONS: dict[str, Question] = {
         period=True,
         items=True,
     ),
-    "assets": Question(
+    "assets": NamedQuery(
         "Each dataset: how much it serves, the services that rest on it, fields that nobody reads.",
         """WITH given AS (
              SELECT dataset, sum(l.exchanges) AS answers,
@@ -249,7 +249,7 @@ QUESTIONS: dict[str, Question] = {
         period=True,
         items=True,
     ),
-    "departments": Question(
+    "departments": NamedQuery(
         "Each department: how many answers it gave and got.",
         """WITH used AS (
              SELECT provider, consumer, l.exchanges
@@ -263,7 +263,7 @@ QUESTIONS: dict[str, Question] = {
            FROM departments WHERE status <> 'retired' ORDER BY department""",
         period=True,
     ),
-    "membership": Question(
+    "membership": NamedQuery(
         "Changes of members, nodes, voters, settings and keys.",
         """SELECT height, time_ms, kind, department, actor, record_id FROM records
            WHERE (kind LIKE 'consortium.%' OR kind LIKE 'key.%')
@@ -342,7 +342,7 @@ class Database:
         self._db.execute(f"SET VARIABLE now_ms = {time_ms}")
 
     def add(self, rows: Mapping[str, Sequence[Row]]) -> None:
-        """Add rows to tables. Raises Unanswerable if there are too many."""
+        """Add rows to tables. Raises QueryError if there are too many."""
         with tempfile.TemporaryDirectory(prefix="concordat-audit-") as folder:
             for name in SCHEMA:
                 if not rows.get(name):
@@ -353,20 +353,20 @@ class Database:
                 try:
                     self._db.execute(f"COPY {name} FROM {_quoted(str(path))} ({_FORM})")
                 except duckdb.Error as error:
-                    raise Unanswerable(str(error)) from None
+                    raise QueryError(str(error)) from None
 
     def ask(self, sql: str, parameters: Mapping[str, str | int] | None = None) -> AnswerTable:
-        """Run a query. Raises Unanswerable with DuckDB's message."""
+        """Run a query. Raises QueryError with DuckDB's message."""
         try:
             self._check_one(sql)
             found = self._db.execute(sql, parameters or {})
             columns = tuple(column[0] for column in found.description or ())
             return AnswerTable(columns, found.fetchall())
         except duckdb.Error as error:
-            raise Unanswerable(str(error)) from None
+            raise QueryError(str(error)) from None
 
     def check_named(self, parameters: dict[str, str | int]) -> None:
-        """Check that the ledger contains each named thing. Raises Unanswerable if not.
+        """Check that the ledger contains each named thing. Raises QueryError if not.
 
         A grant may be named by the beginning of its id, which is replaced by the whole id.
         """
@@ -377,10 +377,10 @@ class Database:
                 if not rows:
                     more = f"; {READS}" if name == "actor" else ""
                     text = f"there is no {name} {parameters[name]} in this ledger{more}"
-                    raise Unanswerable(text)
+                    raise QueryError(text)
                 if name == "grant":
                     if len(rows) > 1:
-                        raise Unanswerable(f"{parameters[name]} means more than one grant")
+                        raise QueryError(f"{parameters[name]} means more than one grant")
                     parameters[name] = rows[0][0]
 
     def seal(self, output: Path | None = None) -> None:
@@ -391,7 +391,7 @@ class Database:
 
     def _check_one(self, sql: str) -> None:
         if len(self._db.extract_statements(sql)) != 1:
-            raise Unanswerable("a query is one statement of SQL")
+            raise QueryError("a query is one statement of SQL")
 
     def save_answer(
         self,
@@ -401,13 +401,13 @@ class Database:
         parameters: Mapping[str, str | int],
         stated: Mapping[str, str],
     ) -> None:
-        """Save an answer as a Parquet file. stated: metadata. Raises OSError or Unanswerable."""
+        """Save an answer as a Parquet file. stated: metadata. Raises OSError or QueryError."""
         said = ", ".join(f"{name}: {_quoted(value)}" for name, value in stated.items())
         try:
             self._check_one(sql)
             found = self._db.sql(sql, params=dict(parameters))
             if found is None:
-                raise Unanswerable("this statement has no rows to save")
+                raise QueryError("this statement has no rows to save")
             found.create("answer")
             self._db.execute(
                 f"COPY answer TO {_quoted(str(path))} (FORMAT parquet, KV_METADATA {{{said}}})"
@@ -416,7 +416,7 @@ class Database:
         except duckdb.IOException as error:
             raise OSError(errno.EIO, str(error).partition("\n")[0], str(path)) from None
         except duckdb.Error as error:
-            raise Unanswerable(str(error)) from None
+            raise QueryError(str(error)) from None
 
     def save(self, folder: Path) -> None:
         """Save every table as a Parquet file in a new folder."""

@@ -13,7 +13,7 @@ from audit.ledger_reader import ITEM_OF, read_item
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import read_leaves
 from audit.verify.spill import Scratch
-from contracts.admin_events import NodeAct
+from contracts.admin_events import AdminEvent
 from contracts.catalogue import Dataset, parse_dataset
 from contracts.consortium import parse_member
 from contracts.emergencies import EmergencyStart
@@ -329,7 +329,7 @@ class TableWriter:
             self._rows["record_grants"].append((record_id, record_id))
         elif isinstance(getattr(body, "grant_id", None), bytes):
             self._rows["record_grants"].append((record_id, body.grant_id.hex()))
-        if isinstance(body, NodeAct):
+        if isinstance(body, AdminEvent):
             place = (record_id, block.height, block.time_ms, header.department, header.actor)
             self._rows["node_acts"].append((*place, body.act, ",".join(body.about), body.reason))
         if isinstance(body, Receipts):

@@ -1,7 +1,7 @@
 """Tallies: how much was read, by whom and for which purpose, counted from certified blocks. Pure.
 
-`Tallier` counts whole blocks, minute by minute and grant by grant. A node keeps the counts in a
-file (`node.tasks.usage_stats`) and answers with the shapes below. The tables of
+`UsageCounter` counts whole blocks, minute by minute and grant by grant. A node keeps the counts in
+a file (`node.tasks.usage_stats`) and answers with the shapes below. The tables of
 `concordat audit sql` count the same:
 
 | count                             | table           | how                                      |
@@ -223,7 +223,7 @@ class NewCounts:
     grants: set[bytes] = field(default_factory=set)
 
 
-class Tallier:
+class UsageCounter:
     """A counter of certified blocks.
 
     line_of(grant_id): returns the line of a grant, or None if there is no such grant.

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from audit.verify.findings import Finding
 from contracts.consortium import step_between
 from ledger import store_keys
-from ledger.blocks import BlockHeader, Step, VoterSets
+from ledger.blocks import BlockHeader, ConfigChange, VoterSets
 from ledger.checkpoints import Certificate, check_certificate, parse_certificate, required_sets
 from ledger.errors import LedgerError
 from ledger.types import Height, NodeId
@@ -54,7 +54,7 @@ class VoterHistory:
             self._heights.append(header.height)
             self._sets.append(header.voters)
 
-    def step_at(self, height: int) -> Step | None:
+    def step_at(self, height: int) -> ConfigChange | None:
         """Return the configuration step that the block at `height` executed, or None."""
         return step_between(self._at(height - 1), self._at(height))
 

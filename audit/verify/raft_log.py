@@ -14,7 +14,7 @@ from audit.verify.key_names import name_of
 from contracts.consortium import node
 from contracts.state import View
 from ledger import store_keys
-from ledger.blocks import Step, parse_block_header, parse_entry
+from ledger.blocks import ConfigChange, parse_block_header, parse_entry
 from ledger.errors import Malformed
 from ledger.signatures import verify as verify_signature
 from ledger.statements import entry_hash, proposal_statement
@@ -36,7 +36,7 @@ class AuditedLog:
         *,
         tip_height: int,
         view: View,
-        due_steps: Mapping[int, Step],
+        due_steps: Mapping[int, ConfigChange],
         voters: VoterHistory,
         block_end: BlockEnd,
         find: Callable[[str, str, str], None],

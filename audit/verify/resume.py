@@ -21,7 +21,7 @@ import msgspec
 
 from audit.verify.spill import Scratch
 from contracts.state_machine import Tip
-from ledger.blocks import Step, VoterSets
+from ledger.blocks import ConfigChange, VoterSets
 
 MARK = b"!"
 
@@ -61,7 +61,7 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
     ends_digest: bytes
     voter_heights: tuple[int, ...]
     voter_sets: tuple[VoterSets, ...]
-    due_steps: tuple[tuple[int, Step], ...]
+    due_steps: tuple[tuple[int, ConfigChange], ...]
     unheld: int = 0
     newest_unheld: int | None = None
 

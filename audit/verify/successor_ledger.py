@@ -21,7 +21,7 @@ _LEAVES_END = bytes([store_keys.LEAF[0] + 1])
 
 
 @dataclass(frozen=True, slots=True)
-class Later:
+class OrphanedRecord:
     """A record that the old ledger certified after its continuation had begun."""
 
     height: int
@@ -46,7 +46,7 @@ def ledger_in(source: Readable, genesis: GenesisFile) -> GenesisFile:
 
 def certified_later(
     source: Readable, genesis: GenesisFile, certified: Checkpoint | None
-) -> tuple[Later, ...]:
+) -> tuple[OrphanedRecord, ...]:
     """Return the records that a continued ledger certified after its end.
 
     certified: the source's newest certified checkpoint. genesis: of the ledger that continues it.
@@ -54,7 +54,7 @@ def certified_later(
     for before, after in pairwise(genesis.lineage):
         if certified is not None and certified.ledger_id == before.ledger_id:
             return tuple(
-                Later(
+                OrphanedRecord(
                     header.height,
                     record.record_id.hex(),
                     record.header.department,

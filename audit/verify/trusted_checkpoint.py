@@ -40,7 +40,7 @@ def parse_remembered(ledger_id: bytes, content: Any) -> Checkpoint:
     )
 
 
-class CheckpointMemory:
+class TrustedCheckpointStore:
     """A folder with one checkpoint file for each ledger."""
 
     def __init__(self, folder: Path) -> None:

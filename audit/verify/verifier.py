@@ -35,7 +35,7 @@ from contracts.consortium import check_genesis, next_step, node
 from contracts.state_machine import Candidate, continued_tip, parse_tip, tip_after
 from contracts.successor_ledger import check_end
 from ledger import store_keys
-from ledger.blocks import ENTRY_RECORDS_MAX, BlockHeader, Step, block_hash
+from ledger.blocks import ENTRY_RECORDS_MAX, BlockHeader, ConfigChange, block_hash
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, check_cosignature
 from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GenesisFile
@@ -160,11 +160,11 @@ class Report:
         return not self.findings
 
 
-class _Enough(Exception):
+class _Abort(Exception):
     """Later results would mean nothing, or there are too many findings."""
 
 
-class Audit:
+class Verifier:
     """One audit of one source."""
 
     def __init__(
@@ -206,7 +206,7 @@ class Audit:
         self._ends_digest = bytes(32)
         self._saved_size = 0
         self._voters = VoterHistory([self._replay.tip.voters])
-        self._due_steps: dict[int, Step] = {}
+        self._due_steps: dict[int, ConfigChange] = {}
         self._attachments = self._unheld = 0
         self._newest_unheld: int | None = None
         self.report = Report(genesis.ledger_id, genesis.fingerprint)
@@ -224,7 +224,7 @@ class Audit:
             self._step_memory()
             if self._source.whole:  # a node's store may change
                 self._forget_progress()
-        except _Enough:
+        except _Abort:
             pass
         except Unreadable as error:
             self.report.findings.append(Finding("store-unreadable", "store", str(error)))
@@ -233,7 +233,7 @@ class Audit:
     def _find(self, code: str, place: str, detail: str) -> None:
         self.report.findings.append(Finding(code, place, detail))
         if len(self.report.findings) >= FINDINGS_MAX:
-            raise _Enough
+            raise _Abort
 
     # Steps 1 and 2.
 
@@ -244,7 +244,7 @@ class Audit:
                 check_genesis(file.genesis)
         except LedgerError as error:
             self._find("genesis-invalid", "genesis", str(error))
-            raise _Enough from None
+            raise _Abort from None
         founders = len(self._genesis.genesis.departments)
         self.report.steps["genesis"] = (
             f"signed by all {founders} founders"
@@ -258,7 +258,7 @@ class Audit:
         if not self._source.whole:
             if ledger_of(self._source) not in (None, self._first.ledger_id):
                 self._find("other-ledger", "block 1", "its genesis is another one")
-                raise _Enough
+                raise _Abort
             return
         damages = 0
         for place, what in self._source.damage():
@@ -270,7 +270,7 @@ class Audit:
         if stored != self._genesis.genesis_bytes:
             detail = "it holds no ledger" if stored is None else "its genesis is another one"
             self._find("other-ledger", "store", detail)
-            raise _Enough
+            raise _Abort
         self._check_whole()
 
     def _check_whole(self) -> None:
@@ -281,7 +281,7 @@ class Audit:
             first = 1 if older is None else parse_tip(older).height + 1
             last = parse_tip(joined).height
             self._find("blocks-missing", "store", f"the blocks from {first} to {last}")
-            raise _Enough
+            raise _Abort
 
     # Steps 3 to 5.
 
@@ -301,12 +301,12 @@ class Audit:
                 if leaf.finding is not None:
                     self._find(leaf.finding.code, leaf.finding.place, leaf.finding.detail)
                 if leaf.parsed is None:
-                    raise _Enough
+                    raise _Abort
                 block.append(leaf)
                 if len(block) > ENTRY_RECORDS_MAX + 1:
                     detail = f"more than {ENTRY_RECORDS_MAX} records have no block header"
                     self._find("incomplete-block", f"leaf {self._tip.tree_size}", detail)
-                    raise _Enough
+                    raise _Abort
                 if isinstance(leaf.parsed, BlockHeader):
                     self._block(block, leaf.parsed)
                     block = []
@@ -454,7 +454,7 @@ class Audit:
             check_end(genesis, end, self._voters.required(height))
         except LedgerError as error:
             self._find("genesis-invalid", f"block {height}", str(error))
-            raise _Enough from None
+            raise _Abort from None
         if self._level != "full":
             self._tip = continued_tip(self._tip, genesis, state_root=self._tip.state_root)
         self._ended.append((self._present, self._voters, height))
@@ -471,7 +471,7 @@ class Audit:
             replayed = self._replay.execute_judged(header, candidates, attachments_judged=True)
         except Malformed as error:  # the next genesis does not follow from the state
             self._find("genesis-invalid", place, str(error))
-            raise _Enough from None
+            raise _Abort from None
         for refused in replayed.block.refused:
             refusal = refused.refusal
             if refusal.code != "bad-signature":
@@ -480,7 +480,7 @@ class Audit:
                 self._find("record-refused", place, detail)
         if replayed.block.header_bytes != data:
             self._find("wrong-block", place, _difference(replayed.block.header, header))
-            raise _Enough
+            raise _Abort
         self._tip = self._replay.tip
         if self._source.whole:
             for key, value in replayed.stored:
@@ -490,7 +490,7 @@ class Audit:
         tip = self._tip
         if header.ledger_id != self._present.ledger_id:
             self._find("other-ledger", place, "from here on it is another ledger")
-            raise _Enough
+            raise _Abort
         checks: tuple[tuple[str, Any, Any], ...] = (
             ("height", header.height, tip.height + 1),
             ("previous hash", header.previous_hash, tip.block_hash),
@@ -505,7 +505,7 @@ class Audit:
             wrong.append("term")
         if wrong:
             self._find("broken-link", place, f"wrong: {', '.join(wrong)}")
-            raise _Enough
+            raise _Abort
 
     # Step 6.
 

@@ -52,7 +52,7 @@ _CLUSTER_REMEDY = (
 )
 
 
-class Unjudged(Exception):
+class WorkersUnavailable(Exception):
     """No process can check segments. This says nothing about the ledger. remedy: what to do now."""
 
     def __init__(self, text: str, remedy: str) -> None:
@@ -85,13 +85,13 @@ def _exit_with_parent() -> None:
     os._exit(1)
 
 
-def _pool_failed(error: Exception) -> Unjudged:
+def _pool_failed(error: Exception) -> WorkersUnavailable:
     if isinstance(error, OSError):
-        return Unjudged(
+        return WorkersUnavailable(
             f"worker processes cannot be started: {error}",
             "Check the limits on processes and open files, and that /dev/shm is writable.",
         )
-    return Unjudged(
+    return WorkersUnavailable(
         "a worker process terminated unexpectedly, possibly out of memory",
         "Free some memory, or let the command run on fewer cores (on Linux: `taskset`).",
     )
@@ -124,7 +124,8 @@ class Cores:
         """Start verifying a segment, and return a function that waits for the result.
 
         Raises:
-            Unjudged: A worker died or cannot be started. The returned function raises it too.
+            WorkersUnavailable: A worker died or cannot be started. The returned function raises it
+                too.
         """
         if self._alone:
             self._alone -= 1
@@ -153,15 +154,17 @@ class DaskCluster:
     """
 
     def __init__(self, address: str) -> None:
-        """Connect to the scheduler. address: `tcp://host:port`. Raises Unjudged."""
+        """Connect to the scheduler. address: `tcp://host:port`. Raises WorkersUnavailable."""
         try:
             import distributed
         except ImportError:
-            raise Unjudged(
+            raise WorkersUnavailable(
                 "Dask is not installed here", "Install concordat-ledger[dask], or leave --dask out."
             ) from None
         if not re.fullmatch(r"(tcp|tls)://\S+:[0-9]{1,5}", address):
-            raise Unjudged(f"{address} is no scheduler's address", "Write tcp://HOST:PORT.")
+            raise WorkersUnavailable(
+                f"{address} is no scheduler's address", "Write tcp://HOST:PORT."
+            )
         self._address = address
         logging.getLogger("distributed.client").setLevel(logging.CRITICAL)
         self._lost: tuple[type[BaseException], ...] = (
@@ -172,14 +175,14 @@ class DaskCluster:
             client: Any = distributed.Client
             self._client: Any = client(address, timeout=CLUSTER_TIMEOUT_S, set_as_default=False)
         except (OSError, TimeoutError, ValueError) as error:
-            raise Unjudged(
+            raise WorkersUnavailable(
                 f"no Dask scheduler answers at {address}: {error}", _CLUSTER_REMEDY
             ) from None
         try:
             self._client.wait_for_workers(1, timeout=CLUSTER_TIMEOUT_S)
         except TimeoutError:
             self._client.close()
-            raise Unjudged(
+            raise WorkersUnavailable(
                 f"the Dask scheduler at {address} has no worker", _CLUSTER_REMEDY
             ) from None
         self._executor: Executor = self._client.get_executor(pure=False)
@@ -196,19 +199,19 @@ class DaskCluster:
         return lambda: parse_judged(self._result(future))
 
     def _result(self, future: Future[bytes]) -> bytes:
-        """Wait for a worker's result. Raises Unjudged if no worker is left."""
+        """Wait for a worker's result. Raises WorkersUnavailable if no worker is left."""
         try:
             while True:
                 try:
                     return future.result(timeout=CLUSTER_PAUSE_S)
                 except TimeoutError:
                     if not self._client.nthreads():
-                        raise Unjudged(
+                        raise WorkersUnavailable(
                             f"no worker of the Dask cluster at {self._address} is left",
                             _CLUSTER_REMEDY,
                         ) from None
         except self._lost as error:
-            raise Unjudged(
+            raise WorkersUnavailable(
                 f"the Dask cluster at {self._address} failed: {error or type(error).__name__}",
                 _CLUSTER_REMEDY,
             ) from None

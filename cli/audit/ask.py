@@ -17,7 +17,7 @@ import click
 from audit.export import Unexportable, exported
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.completeness import listed_proofs
-from audit.reports.queries import ALWAYS, QUESTIONS, AnswerTable, Database, Question, Unanswerable
+from audit.reports.queries import ALWAYS, QUESTIONS, AnswerTable, Database, NamedQuery, QueryError
 from audit.reports.tables import SCHEMA, Tables, make_tables
 from audit.sources.replayed import ReplayedSource
 from audit.sources.spill_store import ScratchFolder
@@ -219,7 +219,7 @@ class Found:
     database: Database
 
 
-def _parameters(name: str, asked: Question, given: Mapping[str, Any]) -> dict[str, Any]:
+def _parameters(name: str, asked: NamedQuery, given: Mapping[str, Any]) -> dict[str, Any]:
     """Choose a question's parameters. given: None for options left out. Raises UsageError."""
     takes = (*asked.parameters, *(("from_ms", "to_ms") if asked.period else ()))
     chosen = {each: value for each, value in given.items() if value is not None}
@@ -377,7 +377,7 @@ def _check_output(form: str, output: Path | None) -> None:
 def _check_named(found: Found, parameters: dict[str, str | int]) -> None:
     try:
         found.database.check_named(parameters)
-    except Unanswerable as error:
+    except QueryError as error:
         raise Failure(str(error), _CHECK_GIVEN) from None
 
 
@@ -403,7 +403,7 @@ def _answer(
             parameters=parameters,
             stated={name: str(value) for name, value in said.items()},
         )
-    except Unanswerable as error:
+    except QueryError as error:
         raise Failure(str(error), _CHECK_GIVEN) from None
     console.print(f"{output}: as of height {tables.height}; {complete}", markup=False)
 

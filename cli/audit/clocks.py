@@ -5,7 +5,7 @@ from pathlib import Path
 import click
 
 from audit.evidence.admissions import signatories_in
-from audit.reports.clock_skew import APART_MS, Reading, readings
+from audit.reports.clock_skew import APART_MS, ClockSample, readings
 from cli.audit.prove import GenesisOption, read_genesis
 from cli.audit.verify import certified
 from cli.client import target_options
@@ -49,7 +49,7 @@ def clocks(target: str, genesis_path: Path, seconds: int, token: str | None, as_
         raise SystemExit(1)
 
 
-def _show(found: list[Reading], apart: list[Reading]) -> None:
+def _show(found: list[ClockSample], apart: list[ClockSample]) -> None:
     table(
         "Certified blocks and their signers' clocks",
         ("height", "block time", "signers' median", "apart (s)", "signers", "furthest (s)"),
@@ -68,7 +68,7 @@ def _show(found: list[Reading], apart: list[Reading]) -> None:
     console.print(f"{len(apart)} of {len(found)} are far apart: ask their leaders and signers")
 
 
-def _as_json(reading: Reading, *, far: bool) -> dict[str, object]:
+def _as_json(reading: ClockSample, *, far: bool) -> dict[str, object]:
     return {
         "height": reading.height,
         "block_ms": reading.block_ms,

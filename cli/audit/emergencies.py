@@ -10,7 +10,7 @@ from cli.audit.prove import GenesisOption, read_genesis
 from cli.audit.verify import certified
 from cli.client import target_options
 from cli.output import JsonOption, console, emit_json, one_line
-from contracts.grants import Act, Grant
+from contracts.grants import Grant, GrantEvent
 from contracts.refusals import moment
 
 
@@ -79,5 +79,5 @@ def _as_json(found: Emergencies, value: Grant) -> dict[str, Any]:
     }
 
 
-def _who(act: Act) -> str:
+def _who(act: GrantEvent) -> str:
     return f"{act.department} ({act.actor})"

@@ -12,7 +12,7 @@ import networkx as nx
 from audit.id_prefix import SHORT_MIN
 from audit.reports import graph as graphs
 from audit.reports.heatmap_svg import draw as draw_picture
-from audit.reports.lineage import Holding, Onward, Sharing, Sight, Stopped
+from audit.reports.lineage import Exposure, HeldData, Onward, Sharing, Stopped
 from audit.reports.queries import AnswerTable
 from audit.reports.tables import Tables
 from cli.audit.ask import FormOption, read_tables, show_answer, stated
@@ -101,7 +101,7 @@ def reach(
             f"there is no dataset {what}", '`audit sql "SELECT * FROM datasets"` lists all.'
         ) from None
     of = dataset if field is None else f"{field} of {dataset}"
-    _show(f"Who can have seen {of}", tables, Sight, found, form)
+    _show(f"Who can have seen {of}", tables, Exposure, found, form)
 
 
 @graph.command()
@@ -142,7 +142,7 @@ def leak(department: str, target: str, genesis_path: Path, form: str, token: str
     if department not in sharing.departments:
         raise Failure(f"{department} is no department of this ledger", "Check the short name.")
     title = f"What {department} holds, and can lose"
-    _show(title, tables, Holding, sharing.holdings(department), form)
+    _show(title, tables, HeldData, sharing.holdings(department), form)
 
 
 @graph.command()

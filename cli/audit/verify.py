@@ -15,8 +15,8 @@ from audit.sources.spill_store import ScratchFolder
 from audit.verify.resume import ProgressRefused, leaves_done
 from audit.verify.spill import Scratch
 from audit.verify.successor_ledger import certified_later, ledger_in
-from audit.verify.trusted_checkpoint import CheckpointMemory, MemoryDamaged, default_folder
-from audit.verify.verifier import STEPS, Audit, LedgerSource, Level, Report
+from audit.verify.trusted_checkpoint import MemoryDamaged, TrustedCheckpointStore, default_folder
+from audit.verify.verifier import STEPS, LedgerSource, Level, Report, Verifier
 from audit.verify.workers import Cores, DaskCluster
 from cli.audit.open_ledger import opened
 from cli.audit.prove import GenesisOption, read_genesis
@@ -90,7 +90,7 @@ def verify(
     if resume is not None and level != "full":
         raise Failure("only a full verification can be resumed", "Leave --level or --resume out.")
     genesis = read_genesis(genesis_path)
-    kept = CheckpointMemory(memory or default_folder())
+    kept = TrustedCheckpointStore(memory or default_folder())
     try:
         secret = None if resume is None else kept.secret()
         with ScratchFolder(resume) as scratch:
@@ -154,7 +154,7 @@ def newest_certified(
     present, seen = present or genesis, None
     if present is not genesis:
         try:
-            seen = CheckpointMemory(default_folder()).newest(genesis)
+            seen = TrustedCheckpointStore(default_folder()).newest(genesis)
         except MemoryDamaged as error:
             raise Failure(str(error), error.remedy) from None
     if seen is not None and seen.ledger_id in {each.ledger_id for each in present.lineage}:
@@ -196,7 +196,7 @@ def _run(
         def advance(step: str, done: int) -> None:
             progress.update(task, description=f"{step}: {done} leaves")
 
-        return Audit(
+        return Verifier(
             genesis,
             source,
             judge=judge,

@@ -13,7 +13,7 @@ from typing import IO, cast
 import pyrage
 from pyrage import x25519
 
-from node.errors import BackupCutOff, BackupDamaged, BackupNewer, BackupOfOthers
+from node.errors import BackupDamaged, BackupNewer, BackupTruncated, WrongBackupKey
 
 MAGIC = b"age-encryption.org/"
 """The first bytes of an age file of any version."""
@@ -101,8 +101,8 @@ def decrypt_stream(source: IO[bytes], identity: x25519.Identity) -> Iterator[IO[
     rest of the file is authenticated too.
 
     Raises:
-        BackupOfOthers: The identity does not decrypt the header.
-        BackupCutOff: The last chunk is missing or corrupt.
+        WrongBackupKey: The identity does not decrypt the header.
+        BackupTruncated: The last chunk is missing or corrupt.
         BackupDamaged: Another chunk is corrupt, or this is not an age file.
         BackupNewer: The file uses a later version of the age format.
         OSError: Reading `source` failed.
@@ -132,7 +132,7 @@ def _check_header(start: bytes) -> None:
         raise BackupNewer(f"its format is {version[:40].decode('ascii', 'replace')!a}")
     if b"\n--- " not in start:
         if len(start) < HEADER_BYTES_MAX:
-            raise BackupCutOff("its header is incomplete or damaged")
+            raise BackupTruncated("its header is incomplete or damaged")
         raise BackupDamaged("its header is too long")
 
 
@@ -143,10 +143,10 @@ def _decrypt(source: _MonitoredFile, plaintext: IO[bytes], identity: x25519.Iden
         if source.error is not None:
             raise source.error from None
         if source.at_eof:
-            raise BackupCutOff("its last chunk is missing or damaged") from None
+            raise BackupTruncated("its last chunk is missing or damaged") from None
         if isinstance(error, pyrage.DecryptError):
             # An age header does not name its recipients, so the two cases look the same.
-            raise BackupOfOthers(
+            raise WrongBackupKey(
                 f"it is not encrypted for {identity.to_public()}, or its header is damaged"
             ) from None
         raise BackupDamaged("a chunk fails authentication") from None

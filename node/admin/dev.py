@@ -35,7 +35,7 @@ from ledger.statements import genesis_statement
 from node.admin.init import init_node
 from node.config import load_config
 from node.credentials.identity import load_identity
-from node.credentials.record_signer import Draft
+from node.credentials.record_signer import UnsignedRecord
 from node.credentials.roles import ROLES
 from node.credentials.tls_certificate import AppCertificate
 from node.credentials.tokens import PREFIX
@@ -46,7 +46,7 @@ from node.server.main import listen
 from node.server.reload import reloading
 from node.server.wiring import running
 from node.system.files import write_whole
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 YEAR_MS = 365 * 86_400_000
 
@@ -114,7 +114,7 @@ async def run_dev(folder: Path | None, *, http_listen: str) -> None:
                     service.node.events.stop()
 
 
-async def _elected(services: Sequence[Service]) -> None:
+async def _elected(services: Sequence[Department]) -> None:
     """Wait until there is a leader: after a restart nothing was written that waited for one."""
     with suppress(TimeoutError):
         async with asyncio.timeout(30):
@@ -201,7 +201,7 @@ def _fill(base: Path) -> None:
         )
 
 
-async def _offer_more(registry: Service, _: Service, tax_office: Service) -> None:
+async def _offer_more(registry: Department, _: Department, tax_office: Department) -> None:
     """Publish a policy that approves by itself, and a dataset whose requests wait for a person."""
     await _put(registry, "policy.publish", PolicyPublish("residents"), "policy", document=_FEW)
     description = Description(
@@ -271,7 +271,7 @@ def _found(
         )
 
 
-async def _sample(services: list[Service]) -> str:
+async def _sample(services: list[Department]) -> str:
     """Publish a dataset. Returns the id of a grant that lets exchanges through.
 
     It is the grant of the last start if that still does.
@@ -311,7 +311,7 @@ async def _sample(services: list[Service]) -> str:
     return grant_id.hex()
 
 
-def _standing(desk: Service, wanted: GrantRequest) -> bytes | None:
+def _standing(desk: Department, wanted: GrantRequest) -> bytes | None:
     """Return the id of the desk's grant of the same data that lets exchanges through, or None."""
     view, now_ms = desk.node.view(), desk.node.ledger_clock.now_ms()
     prefix = store_keys.STATE_VALUE + b"grant/"
@@ -329,10 +329,10 @@ def _data(asked: GrantRequest) -> tuple[object, ...]:
 
 
 async def _put(
-    service: Service, kind: str, body: Format, key: str | None, *, document: bytes | None = None
+    service: Department, kind: str, body: Format, key: str | None, *, document: bytes | None = None
 ) -> bytes:
     """Write a record. key: the same one is written only once, even over restarts."""
-    draft = Draft(kind=kind, body=body, actor="developer", document=document)
+    draft = UnsignedRecord(kind=kind, body=body, actor="developer", document=document)
     record = service.author.build(draft, idempotency=None if key is None else ("developer", key))
     outcome = await service.node.submit(record.to_bytes(), wait="certified", timeout_s=30.0)
     if not isinstance(outcome, ports.Accepted):

@@ -40,7 +40,7 @@ from node.errors import ConfigInvalid, Unavailable
 from node.replica import ports
 from node.replica.chain import Chain
 from node.replica.nonce_filter import NonceFilter
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
 from node.replica.write_buffer import WriteBuffer
 from node.storage.leveldb import LevelStore, StateView
@@ -272,7 +272,7 @@ def _leave(data: Path, name: str) -> tuple[Path, ...]:
     if not data.exists():
         return ()
     with closing(LevelStore(data)) as store:
-        puts = {store_keys.STANDING_MARK: Standing.CONTINUED.value.encode("ascii")}
+        puts = {store_keys.STANDING_MARK: ReplicaStatus.CONTINUED.value.encode("ascii")}
         mark = ports.Watermark(store.batch_number + 1, 0, None, 0)
         store.write(ports.Batch(store.batch_number + 1, puts, (), mark))
     return put_aside(data, name)

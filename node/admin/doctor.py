@@ -26,7 +26,7 @@ from node.admin.offline_state import from_store
 from node.admin.replace_identity import described
 from node.config import Config, check_address, load_config, load_guest
 from node.credentials.identity import is_hosted, load_genesis, load_identity
-from node.peers import Missing
+from node.peers import DialFailure
 from node.peers.dialer import OTHER_KEY
 from node.peers.frames import abort
 from node.replica.errors import NodeError
@@ -47,7 +47,7 @@ from node.tasks.health_checks import (
     reported,
 )
 from node.tasks.mail import try_server
-from node.tasks.peer_probe import _SILENT, ANSWER_S, Questions
+from node.tasks.peer_probe import _SILENT, ANSWER_S, PeerProbe
 
 SOURCES_AT_ONCE = 8
 """Limit of the sources that are read at a time."""
@@ -163,7 +163,7 @@ async def _live(config: Config) -> list[HealthCheck]:
     except (NodeError, LedgerError):
         text = "it cannot be asked without its keys and the genesis"
         return [HealthCheck("node", "failed", text, "First do what the line `keys` says.")]
-    asking = Questions(identity, genesis)
+    asking = PeerProbe(identity, genesis)
     own_key = identity.description(rpc_address="").tls_key
     answer = await asking.ask(config.rpc.listen, own_key, HealthAnswer, method=HEALTH)
     if isinstance(answer, HealthAnswer):
@@ -221,7 +221,7 @@ def _address(config: Config, genesis: GenesisFile, node_id: NodeId) -> list[Heal
     return [HealthCheck("address", "warning", text, remedy)]
 
 
-async def _others(config: Config, asking: Questions, own: NodeId) -> list[HealthCheck]:
+async def _others(config: Config, asking: PeerProbe, own: NodeId) -> list[HealthCheck]:
     """Ask the other members for the time, and so check peers and clocks."""
     members = await asyncio.to_thread(_members, config, asking.genesis)
     nodes = {member.node_id for member in members}
@@ -236,7 +236,7 @@ async def _others(config: Config, asking: Questions, own: NodeId) -> list[Health
     async def ask(member: _Member) -> PeerState:
         asked_ms = time.time_ns() // 1_000_000
         answer = await asking.ask(member.address, member.tls_key, HealthAnswer, method=HEALTH)
-        if isinstance(answer, Missing):
+        if isinstance(answer, DialFailure):
             return PeerState(member.department, member.address, answer)
         heard_ms = time.time_ns() // 1_000_000
         told_ms, node_id = answer.time_ms, member.node_id

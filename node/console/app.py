@@ -25,21 +25,21 @@ from contracts.consortium import member, node
 from ledger.checkpoints import Certificate
 from node.console import csrf, login, post_redirect
 from node.console.grant_cache import OpenGrants
-from node.console.i18n import LANGUAGES, Words, choose, in_order, inside
+from node.console.i18n import LANGUAGES, Translator, choose, in_order, inside
 from node.console.inquiry_cache import KnownQuestions
 from node.console.oidc import OpenIdProvider
-from node.console.page_context import EVERYBODY, Shown, Visit, WebPage, tidied
+from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage, tidied
 from node.console.post_redirect import FormAnswers, WrittenPage
-from node.console.pseudonyms import People
+from node.console.pseudonyms import Pseudonyms
 from node.console.quorum_svg import seal
 from node.console.sessions import COOKIE, Session, Sessions
 from node.console.views import PAGES, my_data
 from node.console.views.city import iso_day
-from node.errors import NotCounted, Unavailable
+from node.errors import StatsNotReady, Unavailable
 from node.http.pagination import snapshot_of
 from node.http.problems import PROBLEMS, Problem
 from node.storage.leveldb import StateView
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 HERE = Path(__file__).parent
 
@@ -82,12 +82,12 @@ COOKIE_BYTES_MAX = 4_096
 class Console:
     """The ASGI application of the pages. `node.http.admission` dispatches to it."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Department) -> None:
         """Read templates, words and static files. Takes a fraction of a second."""
         self._service = service
         config = service.node.config
         sessions = Sessions(service)
-        self._people = People(config.path(config.node.spool), service.author.identity)
+        self._people = Pseudonyms(config.path(config.node.spool), service.author.identity)
         self._open_grants = OpenGrants()
         self._questions = KnownQuestions()
         self._answers = FormAnswers()
@@ -95,10 +95,10 @@ class Console:
         provider = None
         if config.console.issuer:
             provider = OpenIdProvider(config, self._people, sessions.signer)
-        self.entrance = login.Entrance(sessions, provider)
+        self.entrance = login.Login(sessions, provider)
         self.lists = my_data.Lists(sessions.signer, self._questions)
         zone = config.console.time_zone
-        self._words = {tag: Words(tag, ZoneInfo(zone) if zone else None) for tag in LANGUAGES}
+        self._words = {tag: Translator(tag, ZoneInfo(zone) if zone else None) for tag in LANGUAGES}
         files = [path for path in sorted((HERE / "static").iterdir()) if path.suffix in KINDS]
         self._files = {path.name: path.read_bytes() for path in files}
         version = sha256(b"".join(self._files.values())).hexdigest()[:12]
@@ -149,13 +149,13 @@ class Console:
         cookie = rest[:COOKIE_BYTES_MAX].partition(";")[0].strip('"')
         return self.entrance.sessions.find(cookie) if has_one else None
 
-    def _visit(self, request: Request) -> Visit:
+    def _visit(self, request: Request) -> PageContext:
         """Describe a request: who asks, and in which language."""
         wanted = request.query_params.get("lang") or request.cookies.get(LANGUAGE_COOKIE)
         tag = choose(wanted, request.headers.get("accept-language", ""))
         words = self._words[tag]
         own = self._people, self._open_grants, self._questions
-        visit = Visit(request, self._service, words, *own)
+        visit = PageContext(request, self._service, words, *own)
         visit.halted = self._service.health.obstacle() is not None
         session: Session | None = request.scope.get("state", {}).get("session")
         if session is not None and not is_persons(request):
@@ -174,7 +174,7 @@ class Console:
             return await self.in_thread(visit, self._written, visit, shown)
         except Problem as problem:
             shown = _problem_page(visit, problem)
-        except NotCounted:
+        except StatsNotReady:
             shown = _problem_page(visit, Problem("not-counted", ""))
         except Unavailable:
             shown = _problem_page(visit, Problem("disk-unavailable", ""))
@@ -185,7 +185,7 @@ class Console:
             shown = _problem_page(visit, Problem("internal-error", ""))
         return await self.in_thread(visit, self._written, visit, shown)
 
-    def _later(self, visit: Visit, shown: Shown, page: bytes) -> Response:
+    def _later(self, visit: PageContext, shown: PageResponse, page: bytes) -> Response:
         """Send the browser to the answer to its form."""
         assert visit.session is not None, "strangers get their answers at once"
         kept = visit.session.kept
@@ -193,7 +193,7 @@ class Console:
         query = urlencode([*_query(visit), (post_redirect.NAME, self._answers.keep(answer))])
         return RedirectResponse(f"{visit.request.url.path}?{query}", 303)
 
-    async def _answer(self, page: WebPage, visit: Visit) -> Shown:
+    async def _answer(self, page: WebPage, visit: PageContext) -> PageResponse:
         """Let the page answer if the person may see it. Raises Problem."""
         if visit.request.method == "POST":
             csrf.check_origin(visit.request)
@@ -220,22 +220,24 @@ class Console:
             visit.typed = login.own(visit.typed)
             if headers and not visit.typed:
                 to = visit.request.url.path + (f"?{visit.request.url.query}" if visit.query else "")
-                return Shown(address=to, status=303, headers=headers)
+                return PageResponse(address=to, status=303, headers=headers)
             if visit.token.role not in page.roles:
                 raise Problem("wrong-role", "", roles=page.roles)
         if inspect.iscoroutinefunction(page.answer):
-            shown: Shown = await page.answer(visit)
+            shown: PageResponse = await page.answer(visit)
         else:
-            answer: Callable[[Visit], Any] = page.answer
+            answer: Callable[[PageContext], Any] = page.answer
             shown = await self.in_thread(visit, answer, visit)
         return replace(shown, headers=(*headers, *shown.headers))
 
-    async def in_thread(self, visit: Visit, work: Callable[..., Result], *arguments: Any) -> Result:
+    async def in_thread(
+        self, visit: PageContext, work: Callable[..., Result], *arguments: Any
+    ) -> Result:
         """Run a blocking function in a worker thread."""
         limiter = self._anonymous_threads if visit.session is None else None
         return await to_thread.run_sync(work, *arguments, limiter=limiter)
 
-    def _written(self, visit: Visit, shown: Shown) -> Response:
+    def _written(self, visit: PageContext, shown: PageResponse) -> Response:
         """Write the answer of a page. Blocks."""
         answer: Response
         if shown.address:
@@ -255,7 +257,7 @@ class Console:
             answer.headers.append(name, value)
         return self._with_headers(visit, answer)
 
-    def _with_headers(self, visit: Visit, answer: Response) -> Response:
+    def _with_headers(self, visit: PageContext, answer: Response) -> Response:
         """Add the headers of every page."""
         for name, value in (*HEADERS.items(), ("Content-Language", visit.words.tag)):
             answer.headers[name] = value
@@ -272,7 +274,7 @@ class Console:
             )
         return answer
 
-    def _common(self, visit: Visit, view: StateView) -> dict[str, Any]:
+    def _common(self, visit: PageContext, view: StateView) -> dict[str, Any]:
         """Return the values that every template has."""
         node_ = self._service.node
 
@@ -315,7 +317,7 @@ class Console:
                 found[name] = found.get(name, False) or node_id in signers
         return dict(sorted(found.items()))
 
-    def _environment(self, words: Words) -> Environment:
+    def _environment(self, words: Translator) -> Environment:
         templates = Environment(
             loader=FileSystemLoader(HERE / "templates"),
             autoescape=True,
@@ -364,7 +366,7 @@ def is_persons(request: Request) -> bool:
     return f"{request.url.path}/".startswith(f"{my_data.HOME}/")
 
 
-def _query(visit: Visit) -> list[tuple[str, str]]:
+def _query(visit: PageContext) -> list[tuple[str, str]]:
     """Return what the address asks of the page itself."""
     items = visit.request.query_params.multi_items()
     return [each for each in items if each[0] not in ("lang", post_redirect.NAME)]
@@ -383,14 +385,14 @@ def _parse_form(raw: bytes) -> FormData:
     return tidied(FormData([*fields]))
 
 
-def _let_in(visit: Visit, session: Session) -> None:
+def _let_in(visit: PageContext, session: Session) -> None:
     """Give a visit what belongs to its session."""
     visit.session = session
     visit.service = session.service
     visit.menu = tuple(page for page in PAGES if page.menu and session.token.role in page.roles)
 
 
-def _is_below(visit: Visit, page: WebPage) -> bool:
+def _is_below(visit: PageContext, page: WebPage) -> bool:
     path = visit.request.url.path
     return path == page.path or path.startswith(page.path + "/")
 
@@ -403,6 +405,6 @@ def _remedy(problem: Problem) -> str:
     return str(problem.content()["remedy"])
 
 
-def _problem_page(visit: Visit, problem: Problem) -> Shown:
+def _problem_page(visit: PageContext, problem: Problem) -> PageResponse:
     known = PROBLEMS[problem.kind]
     return visit.show("problem.html", status=known.status, problem=problem, known=known)

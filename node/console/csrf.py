@@ -11,7 +11,7 @@ from markupsafe import Markup
 from starlette.datastructures import FormData
 from starlette.requests import Request
 
-from node.errors import Text
+from node.errors import LocalizedText
 from node.http.problems import Problem
 
 FIELD = "csrf_token"
@@ -27,7 +27,7 @@ def check_origin(request: Request) -> None:
     site = request.headers.get("sec-fetch-site")
     host = request.headers.get("origin", "").partition("://")[2]
     if site != "same-origin" and (site is not None or host != request.headers.get("host")):
-        raise Problem("invalid-request", Text("another site sent this form"))
+        raise Problem("invalid-request", LocalizedText("another site sent this form"))
 
 
 def has_valid_token(form: FormData, expected: str) -> bool:

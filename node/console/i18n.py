@@ -25,7 +25,7 @@ from contracts.limits import Hours, Limits
 from contracts.refusals import REFUSALS
 from contracts.vocabularies import DEFAULT_TERMS
 from node.credentials.roles import ROLES
-from node.errors import Text
+from node.errors import LocalizedText
 from node.exchange.error_codes import FAILURES
 from node.http.problems import PROBLEMS
 from node.replica.alarms import ALARMS
@@ -47,7 +47,10 @@ ends there."""
 
 
 def N_(text: str) -> str:  # noqa: N802 (gettext's name for it)
-    """Mark a text for translation where it is defined. `Words` translates it where it is shown."""
+    """Mark a text for translation where it is defined.
+
+    `Translator` translates it where it is shown.
+    """
     return text
 
 
@@ -68,7 +71,7 @@ def inside(text: str) -> str:
     return text.translate(INSIDE)
 
 
-class Words:
+class Translator:
     """One language: translates texts, and writes dates and numbers. tag: a key of `LANGUAGES`."""
 
     def __init__(self, tag: str, zone: tzinfo | None = None) -> None:
@@ -99,10 +102,10 @@ class Words:
         return written
 
     def _told(self, text: str) -> str:
-        if not isinstance(text, Text):
+        if not isinstance(text, LocalizedText):
             return self(text) if text else ""
         values = {
-            name: self._told(value) if isinstance(value, Text) else value
+            name: self._told(value) if isinstance(value, LocalizedText) else value
             for name, value in text.values.items()
         }
         return self(text.pattern, **values)

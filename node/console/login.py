@@ -9,9 +9,9 @@ from starlette.requests import Request
 
 from node.console import csrf
 from node.console.oidc import OpenIdProvider
-from node.console.page_context import EVERYBODY, Shown, Visit, WebPage
+from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage
 from node.console.sessions import COOKIE, Pauses, Session, Sessions
-from node.errors import Text
+from node.errors import LocalizedText
 from node.http.admission import client_address
 from node.http.problems import Problem
 
@@ -19,7 +19,7 @@ OWN_FIELDS = (csrf.FIELD, "secret")
 """Fields of the frame, which no page gets."""
 
 
-class Entrance:
+class Login:
     """The parts of the sign-in at one node. provider: None if people have tokens alone."""
 
     def __init__(self, sessions: Sessions, provider: OpenIdProvider | None) -> None:
@@ -28,7 +28,7 @@ class Entrance:
         self.provider = provider
         self.pauses = Pauses()
 
-    async def with_token(self, visit: Visit) -> Session | None:
+    async def with_token(self, visit: PageContext) -> Session | None:
         """Begin a session with the token that was typed. Pauses if it is wrong."""
         address = client_address(visit.request.scope)
         session = self.sessions.with_token(str(visit.typed["secret"]).strip())
@@ -44,7 +44,7 @@ def own(typed: FormData) -> FormData:
     return FormData([each for each in typed.multi_items() if each[0] not in OWN_FIELDS])
 
 
-def ask(visit: Visit, *, wrong: bool = False) -> Shown:
+def ask(visit: PageContext, *, wrong: bool = False) -> PageResponse:
     """Show the page for the sign-in, with everything that was typed."""
     request = visit.request
     if request.method == "GET" and request.headers.get("sec-fetch-site") == "cross-site":
@@ -68,18 +68,18 @@ def is_secure(request: Request) -> bool:
     return request.url.scheme == "https" or origin.startswith("https://")
 
 
-def _sign_in(visit: Visit) -> Shown:
+def _sign_in(visit: PageContext) -> PageResponse:
     return visit.go("/console")
 
 
-def _signed_in(visit: Visit) -> Shown:
+def _signed_in(visit: PageContext) -> PageResponse:
     """End the window in which somebody signed in again for a form in another one."""
     return visit.show("signedin.html")
 
 
-def _sign_out(visit: Visit) -> Shown:
+def _sign_out(visit: PageContext) -> PageResponse:
     """End the session here and, if the provider wants to hear of it, there."""
-    entrance: Entrance = visit.request.app.entrance
+    entrance: Login = visit.request.app.entrance
     if not visit.sent:
         return visit.go("/console")
     ended = visit.session
@@ -91,13 +91,13 @@ def _sign_out(visit: Visit) -> Shown:
     if entrance.provider is not None and not ended.kept.digest:
         there = entrance.provider.sign_out_address()
     if there is None:
-        return Shown(address="/console", status=303, headers=(gone,))
-    return Shown("opening.html", {"address": there, "query": ""}, headers=(gone,))
+        return PageResponse(address="/console", status=303, headers=(gone,))
+    return PageResponse("opening.html", {"address": there, "query": ""}, headers=(gone,))
 
 
-def _take_role(visit: Visit) -> Shown:
+def _take_role(visit: PageContext) -> PageResponse:
     """Go on in another role of the same person."""
-    entrance: Entrance = visit.request.app.entrance
+    entrance: Login = visit.request.app.entrance
     taken = None
     if visit.sent and visit.session is not None:
         taken = entrance.sessions.in_role(visit.session, str(visit.typed.get("role", "")))
@@ -105,17 +105,17 @@ def _take_role(visit: Visit) -> Shown:
         return visit.go("/console")
     value = entrance.sessions.cookie(taken)
     headers = (cookie(value, secure=is_secure(visit.request)),)
-    return Shown(address="/console", status=303, headers=headers)
+    return PageResponse(address="/console", status=303, headers=headers)
 
 
-async def _leave(visit: Visit) -> Shown:
+async def _leave(visit: PageContext) -> PageResponse:
     """Send the person to the department's provider."""
     provider = _provider(visit)
     address, state = await provider.begin(visit.query.get("to", ""))
-    return Shown(address=address, status=303, headers=(provider.state_cookie(state),))
+    return PageResponse(address=address, status=303, headers=(provider.state_cookie(state),))
 
 
-async def _return(visit: Visit) -> Shown:
+async def _return(visit: PageContext) -> PageResponse:
     """Begin a session for a person who comes back from the department's provider."""
     provider = _provider(visit)
     sessions: Sessions = visit.request.app.entrance.sessions
@@ -127,13 +127,13 @@ async def _return(visit: Visit) -> Shown:
     value = sessions.cookie(session)
     headers = (cookie(value, secure=provider.is_secure), provider.state_cookie(""))
     # The session's cookie is for requests from this site alone, and this one came from another.
-    return Shown("opening.html", {"address": person.to, "query": ""}, headers=headers)
+    return PageResponse("opening.html", {"address": person.to, "query": ""}, headers=headers)
 
 
-def _provider(visit: Visit) -> OpenIdProvider:
+def _provider(visit: PageContext) -> OpenIdProvider:
     provider: OpenIdProvider | None = visit.request.app.entrance.provider
     if provider is None:
-        raise Problem("not-found", Text("people sign in with tokens here"))
+        raise Problem("not-found", LocalizedText("people sign in with tokens here"))
     return provider
 
 

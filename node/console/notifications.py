@@ -22,11 +22,11 @@ from contracts import consortium
 from contracts.calendars import DAY_MS
 from contracts.consortium import departments_in_force
 from contracts.governance import open_proposals
-from contracts.grants import Grant, Turn, grant, turn
+from contracts.grants import Grant, NextAction, grant, turn
 from ledger.quotas import shared
 from node.config import mail_addresses
 from node.console.grant_cache import OpenGrants
-from node.console.i18n import N_, Words
+from node.console.i18n import N_, Translator
 from node.console.inquiry_cache import KnownQuestions
 from node.console.views.consortium import Titles
 from node.console.views.grant_history import title_of
@@ -39,7 +39,7 @@ from node.replica.ports import Alarm
 from node.storage.leveldb import StateView
 from node.system.files import write_whole
 from node.system.periodic import run_periodically
-from node.tasks.department import Service
+from node.tasks.department import Department
 from node.tasks.mail import deliver
 
 LOOK_S = 300.0
@@ -110,7 +110,7 @@ def notices(
     questions: KnownQuestions,
     own: str,
     *,
-    words: Words,
+    words: Translator,
     now_ms: int,
 ) -> Iterator[Notice]:
     """Yield everything that waits for people of a department. Blocks."""
@@ -152,7 +152,7 @@ def _about(view: StateView, known: Grant, own: str, now_ms: int) -> Iterator[Not
         yield Notice(f"{name[:32]} ends {until_ms}", own, "steward", ENDS, title, until_ms, page)
 
 
-def _sentence(known: Grant, found: Turn, own: str) -> str:
+def _sentence(known: Grant, found: NextAction, own: str) -> str:
     if found.action != "decide":
         return {"answer": ANSWER, "confirm": CONFIRM, "review": REVIEW}[found.action]
     if known.request.provider != own:
@@ -170,14 +170,14 @@ def plain(title: str) -> str:
 class Notices:
     """The mails of one department from this node. grants: also those of others may share it."""
 
-    def __init__(self, service: Service, grants: OpenGrants) -> None:
+    def __init__(self, service: Department, grants: OpenGrants) -> None:
         """Read what was announced. An unreadable list begins anew."""
         self._service = service
         self._grants = grants
         self._questions = KnownQuestions()
         config = service.config
         zone = config.console.time_zone
-        self._words = Words(config.mail.language, ZoneInfo(zone) if zone else None)
+        self._words = Translator(config.mail.language, ZoneInfo(zone) if zone else None)
         self._path = config.path(config.node.spool) / ANNOUNCED_FILE
         self._announced = self._read()
         self._missed = 0

@@ -28,11 +28,11 @@ from joserfc.jwk import KeySet
 from starlette.requests import Request
 
 from node.config import Config
-from node.console.pseudonyms import People
+from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import CookieSigner
 from node.http.problems import Problem
 from node.privacy.id_token import claim
-from node.sources.deadline_client import PunctualClient
+from node.sources.deadline_client import DeadlineClient
 
 STATE_COOKIE = "concordat-sign-in"
 
@@ -62,7 +62,7 @@ ALGORITHMS = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES
 log = structlog.get_logger("concordat")
 
 
-class _Departure(msgspec.Struct, array_like=True, frozen=True):
+class _AuthState(msgspec.Struct, array_like=True, frozen=True):
     """Content of the cookie that the browser keeps while the person is at the provider."""
 
     issuer: str
@@ -74,7 +74,7 @@ class _Departure(msgspec.Struct, array_like=True, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Registered:
+class ClientRegistration:
     """This program, as a provider knows it.
 
     issuer: the provider's URL. secret_file: None if it needs no secret. address: of these pages.
@@ -96,7 +96,7 @@ class Registered:
         return f"{self.home}/sign-in"
 
 
-class Returned(NamedTuple):
+class TokenResponse(NamedTuple):
     """The answer of a provider. token: the identity token, which has the claims. to: the address to
     go on to. access_token: gets more claims from the provider."""
 
@@ -123,11 +123,11 @@ class OpenIdPerson(NamedTuple):
 class OpenIdClient:
     """This program at one provider."""
 
-    def __init__(self, known: Registered, signer: CookieSigner) -> None:
+    def __init__(self, known: ClientRegistration, signer: CookieSigner) -> None:
         """Keep the settings. Nothing is asked yet."""
         self._known = known
         self._signer = signer
-        self._http = PunctualClient(headers={}, context=ssl.create_default_context())
+        self._http = DeadlineClient(headers={}, context=ssl.create_default_context())
         self._described: dict[str, Any] | None = None
         self._threads = CapacityLimiter(CALLS_MAX)
         self._confirming: set[str] = set()  # states of the sign-ins that the provider confirms now
@@ -143,7 +143,7 @@ class OpenIdClient:
         to: the page to show afterwards. Raises Problem.
         """
         described = await run_sync(self._describe, limiter=self._threads)
-        kept = _Departure(
+        kept = _AuthState(
             self._known.issuer,
             secrets.token_urlsafe(24),
             secrets.token_urlsafe(24),
@@ -167,7 +167,7 @@ class OpenIdClient:
         )
         return address, self._signer.dumps(kept)
 
-    async def returned(self, request: Request) -> Returned:
+    async def returned(self, request: Request) -> TokenResponse:
         """Return what the provider says of the person who comes back from it. Raises Problem."""
         given = request.query_params
         kept = _departure(request, self._signer)
@@ -225,7 +225,7 @@ class OpenIdClient:
             self._described = found
         return self._described
 
-    def _exchange(self, code: str, kept: _Departure) -> Returned:
+    def _exchange(self, code: str, kept: _AuthState) -> TokenResponse:
         """Exchange a code for an identity token, and check that. Blocks. Raises Problem."""
         described = self._describe()
         body = urlencode(
@@ -262,7 +262,7 @@ class OpenIdClient:
         if self._known.client_id not in audience:
             raise _failed("its identity token is for another program")
         access_token = str(answer.get("access_token"))
-        return Returned(dict(claims), str(answer["id_token"]), kept.to, access_token)
+        return TokenResponse(dict(claims), str(answer["id_token"]), kept.to, access_token)
 
     def _secret(self) -> str:
         """Read this program's secret at the provider, "" if it needs none. Raises Problem."""
@@ -301,11 +301,11 @@ class OpenIdClient:
 class OpenIdProvider(OpenIdClient):
     """The provider of one department, which says who its people are and what they may do."""
 
-    def __init__(self, config: Config, people: People, signer: CookieSigner) -> None:
+    def __init__(self, config: Config, people: Pseudonyms, signer: CookieSigner) -> None:
         """Read the settings. Nothing is asked yet."""
         console = config.console
         secret = config.base / console.client_secret_file if console.client_secret_file else None
-        known = Registered(
+        known = ClientRegistration(
             console.issuer, console.client_id, secret, console.scope, console.address, "/console"
         )
         super().__init__(known, signer)
@@ -342,8 +342,8 @@ class OpenIdProvider(OpenIdClient):
         return OpenIdPerson(actor, name, roles, claimed, to)
 
 
-def _departure(request: Request, signer: CookieSigner) -> _Departure | None:
-    return signer.loads(request.cookies.get(STATE_COOKIE, ""), _Departure)
+def _departure(request: Request, signer: CookieSigner) -> _AuthState | None:
+    return signer.loads(request.cookies.get(STATE_COOKIE, ""), _AuthState)
 
 
 def issuer_of(request: Request, signer: CookieSigner) -> str:

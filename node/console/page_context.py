@@ -14,15 +14,15 @@ from contracts.calendars import DAY_MS
 from contracts.consortium import setting
 from ledger.codec import has_long_marks, text_fault
 from node.console.grant_cache import OpenGrants
-from node.console.i18n import N_, Words
+from node.console.i18n import N_, Translator
 from node.console.inquiry_cache import KnownQuestions
-from node.console.pseudonyms import People
+from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import Session
 from node.credentials.roles import ROLES
 from node.credentials.tokens import Token
-from node.errors import Text
+from node.errors import LocalizedText
 from node.http.problems import Problem
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 EVERYBODY: tuple[str, ...] = ()
 """The roles of a page that needs no sign-in."""
@@ -32,7 +32,7 @@ LONG = N_("Shorten it to %(most)s letters. It has %(count)s.")
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class PageResponse:
     """The answer of a page: a template with its values, a file, or the address to go to.
 
     file: its bytes, of the media type `kind`. headers: in addition to those of every page.
@@ -56,13 +56,15 @@ class WebPage:
     """
 
     path: str
-    answer: Callable[["Visit"], Shown] | Callable[["Visit"], Awaitable[Shown]]
+    answer: (
+        Callable[["PageContext"], PageResponse] | Callable[["PageContext"], Awaitable[PageResponse]]
+    )
     roles: tuple[str, ...] = ROLES
     menu: str = ""
 
 
 @dataclass(slots=True)
-class Visit:
+class PageContext:
     """A request of a person for a page.
 
     service: the parts of the node for the person's department. words: translates, also as
@@ -73,9 +75,9 @@ class Visit:
     """
 
     request: Request
-    service: Service
-    words: Words
-    people: People
+    service: Department
+    words: Translator
+    people: Pseudonyms
     open_grants: OpenGrants
     questions: KnownQuestions
     session: Session | None = None
@@ -136,13 +138,13 @@ class Visit:
         kept = refused is None or refused.kind in ("unknown-outcome", "busy")
         return (kept and str(self.typed.get("once", ""))) or secrets.token_hex(16)
 
-    def show(self, template: str, *, status: int = 200, **values: Any) -> Shown:
+    def show(self, template: str, *, status: int = 200, **values: Any) -> PageResponse:
         """Answer with a template of `templates/`."""
-        return Shown(template, values, status)
+        return PageResponse(template, values, status)
 
-    def go(self, address: str) -> Shown:
+    def go(self, address: str) -> PageResponse:
         """Send the browser on to another page of this node, as after each form that was done."""
-        return Shown(address=address, status=303)
+        return PageResponse(address=address, status=303)
 
 
 def tidied(typed: FormData) -> FormData:
@@ -164,7 +166,7 @@ def check_texts(texts: Iterable[object]) -> None:
     if any(text_fault(str(text)) is not None for text in texts):
         raise Problem(
             "invalid-request",
-            Text("a text has a sign that cannot be sent, such as a very new emoji"),
+            LocalizedText("a text has a sign that cannot be sent, such as a very new emoji"),
         )
 
 
@@ -172,14 +174,16 @@ def written(typed: FormData, name: str, *, most: int) -> str:
     """Return a text of a form that has to be there, with up to `most` letters. Raises Problem."""
     text = str(typed.get(name, "")).strip()
     if not text:
-        raise Problem("invalid-request", Text("a text is missing that has to be there"))
+        raise Problem("invalid-request", LocalizedText("a text is missing that has to be there"))
     if len(text) > most:
-        raise Problem("invalid-request", Text("a text has more than %(most)s letters", most=most))
+        raise Problem(
+            "invalid-request", LocalizedText("a text has more than %(most)s letters", most=most)
+        )
     check_texts([text])
     return text
 
 
-def end_typed(visit: Visit, faults: dict[str, str]) -> int:
+def end_typed(visit: PageContext, faults: dict[str, str]) -> int:
     """Return the end of a grant whose last day was typed as `until`, in Unix milliseconds.
 
     If none can be asked for until then, a text is put into `faults`.
@@ -214,9 +218,11 @@ def fault_of(error: ValidationError) -> Problem:
     """Return the problem of a form that does not fit the model of its route."""
     first = error.errors()[0]
     if first["type"] in ("missing", "string_too_short"):
-        return Problem("invalid-request", Text("a text is missing that has to be there"))
+        return Problem("invalid-request", LocalizedText("a text is missing that has to be there"))
     if first["type"] == "string_too_long":
         most = first["ctx"]["max_length"]
-        return Problem("invalid-request", Text("a text has more than %(most)s letters", most=most))
+        return Problem(
+            "invalid-request", LocalizedText("a text has more than %(most)s letters", most=most)
+        )
     faults = (f"{'.'.join(map(str, each['loc']))}: {each['msg']}" for each in error.errors()[:5])
     return Problem("invalid-request", "; ".join(faults)[:1_000])

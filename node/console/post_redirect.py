@@ -9,7 +9,7 @@ import secrets
 from dataclasses import dataclass
 from threading import Lock
 
-from ledger.quotas import Kept, first_to_go
+from ledger.quotas import FairEvictionIndex, first_to_go
 
 NAME = "answer"
 """Of the answer's key in an address."""
@@ -36,7 +36,9 @@ class FormAnswers:
         """Begin without answers."""
         self._lock = Lock()
         self._answers: dict[str, WrittenPage] = {}
-        self._shares: Kept[str, str] = Kept(count_max=COUNT_MAX, size_max=BYTES_MAX)
+        self._shares: FairEvictionIndex[str, str] = FairEvictionIndex(
+            count_max=COUNT_MAX, size_max=BYTES_MAX
+        )
 
     def keep(self, answer: WrittenPage) -> str:
         """Keep an answer, in place of older ones if room is short: its person's first.

@@ -15,7 +15,7 @@ from node.system.files import write_whole
 PEOPLE_FILE = "people.json"
 
 
-class People:
+class Pseudonyms:
     """The people who signed in here, by pseudonym. Its methods block."""
 
     def __init__(self, folder: Path, identity: Identity) -> None:

@@ -19,7 +19,7 @@ from itsdangerous import BadData, Signer, URLSafeSerializer
 
 from node.credentials.roles import READERS
 from node.credentials.tokens import Token, holder
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 T = TypeVar("T")
 
@@ -91,7 +91,7 @@ class Session:
     """An open session. token: as the routes take it. csrf_token: see `node.console.csrf`."""
 
     kept: SessionContent
-    service: Service
+    service: Department
     token: Token
     csrf_token: str
 
@@ -99,7 +99,7 @@ class Session:
 class Sessions:
     """The sessions at one node."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Department) -> None:
         """Begin without sessions."""
         self._service = service
         self.signer = CookieSigner()

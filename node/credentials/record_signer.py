@@ -45,7 +45,7 @@ class KeyReused(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Draft:
+class UnsignedRecord:
     """A record's content as a client wants it. items and document exclude each other.
 
     items_root: Merkle root of the items, if it is known.
@@ -64,7 +64,7 @@ def _cache_cost(entry: tuple[bytes, Record]) -> int:
     return max(len(entry[1].attached or b""), REMEMBERED_BYTES_MAX // REMEMBERED_MAX)
 
 
-class Author:
+class RecordSigner:
     """A builder and signer of records, with this node's record key of a department.
 
     department: in whose name it signs. identity: the keys that it uses.
@@ -94,7 +94,7 @@ class Author:
             REMEMBERED_BYTES_MAX, getsizeof=_cache_cost
         )
 
-    def build(self, draft: Draft, *, idempotency: tuple[str, str] | None = None) -> Record:
+    def build(self, draft: UnsignedRecord, *, idempotency: tuple[str, str] | None = None) -> Record:
         """Build a signed record.
 
         idempotency: token name and key. None: every call makes another record. Raises KeyReused, or
@@ -154,7 +154,7 @@ class Author:
             self._agreed_read_ms = now_ms
         return min(self._valid_ms, self._agreed_ms)
 
-    def _sign(self, draft: Draft, nonce: bytes) -> Record:
+    def _sign(self, draft: UnsignedRecord, nonce: bytes) -> Record:
         attached = data = None
         if draft.items:
             attached, data = attach_items(draft.items, draft.items_root)
@@ -190,14 +190,14 @@ class Author:
         return assemble_record(header, self.identity.sign_record(statement), attached=attached)
 
 
-def _digest(draft: Draft) -> bytes:
+def _digest(draft: UnsignedRecord) -> bytes:
     digest = sha256(draft.kind.encode() + b"\x00" + encode(draft.body))
     for part in (*draft.items, draft.document or b""):
         digest.update(sha256(part).digest())
     return digest.digest()
 
 
-def _is_same(record: Record, draft: Draft) -> bool:
+def _is_same(record: Record, draft: UnsignedRecord) -> bool:
     header = record.header
     attached = None
     if draft.items:

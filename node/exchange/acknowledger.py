@@ -9,7 +9,7 @@ from contracts.exchanges import (
     Receipt,
 )
 from ledger.codec import encode
-from node.credentials.record_signer import Author
+from node.credentials.record_signer import RecordSigner
 from node.exchange.batcher import Batcher
 from node.exchange.receipt_lookup import items_at, record_of
 from node.exchange.release_fetcher import Attempt
@@ -26,7 +26,7 @@ ACKNOWLEDGED_MAX = 20_000
 class Acknowledger:
     """Puts acknowledgements on the ledger in the background."""
 
-    def __init__(self, *, node: Node, author: Author) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner) -> None:
         self._node = node
         self._department = author.department
         self._batcher = Batcher(

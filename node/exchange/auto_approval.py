@@ -29,10 +29,10 @@ from ledger.blocks import parse_any_leaf
 from ledger.codec import Decoder, Format, encode
 from ledger.records import HEADER_BYTES_MAX, RecordLeaf, record_of_leaf
 from ledger.store_keys import find_header, place_of, read_document, read_leaf
-from node.credentials.record_signer import Author, Draft
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.replica.chain import REQUESTING
 from node.replica.ports import Rejected
-from node.runtime.node import Node, Unknown
+from node.runtime.node import Node, OutcomeUnknown
 
 _AMEND: Decoder[GrantAmend] = Decoder(GrantAmend, what="amendment", bytes_max=HEADER_BYTES_MAX)
 
@@ -78,7 +78,7 @@ class _Question:
 class Approver:
     """The policy engine. decided: number of automatic decisions since the start."""
 
-    def __init__(self, *, node: Node, author: Author) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner) -> None:
         self._node = node
         self._author = author
         self._deciding: set[asyncio.Task[None]] = set()
@@ -185,9 +185,9 @@ class Approver:
         if body is None:
             return None
         kind = "grant.permit" if isinstance(body, GrantPermit) else "grant.forbid"
-        record = self._author.build(Draft(kind, body, ACTOR))
+        record = self._author.build(UnsignedRecord(kind, body, ACTOR))
         outcome = await self._node.submit(record.to_bytes(), wait="committed", timeout_s=None)
-        if isinstance(outcome, Unknown) or (
+        if isinstance(outcome, OutcomeUnknown) or (
             isinstance(outcome, Rejected) and outcome.code in ("busy", "expired")
         ):
             return AGAIN_S

@@ -29,11 +29,11 @@ from contracts.exchanges import (
 from ledger.attachments import items_root
 from ledger.codec import Format
 from ledger.records import Record
-from node.credentials.record_signer import Author, Draft
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable
-from node.exchange.vault import Begun
+from node.exchange.vault import PendingEntry
 from node.replica import ports
-from node.runtime.node import Node, Unknown
+from node.runtime.node import Node, OutcomeUnknown
 
 DISK_UNAVAILABLE = "the node cannot write to its disk; its operator sees why in its alarms"
 """The text for other nodes and apps. Path and cause stay in this node's alarms."""
@@ -74,7 +74,7 @@ class CertifiedItem:
     place: ports.Accepted
 
 
-Outcome = CertifiedItem | ports.Rejected | Unknown
+Outcome = CertifiedItem | ports.Rejected | OutcomeUnknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ class _Item:
     rows: int
     size_bytes: int
     right: ReceiptTerms | None
-    begun: Begun | None
+    begun: PendingEntry | None
     leaving: Callable[[], ports.Rejected | None] | None
     done: asyncio.Future[Outcome]
 
@@ -114,9 +114,9 @@ class Batcher:
         kind: str,
         *,
         node: Node,
-        author: Author,
+        author: RecordSigner,
         pause_s: Callable[[], float] = lambda: 0.0,
-        keep: Callable[[Sequence[Begun]], Awaitable[None]] | None = None,
+        keep: Callable[[Sequence[PendingEntry]], Awaitable[None]] | None = None,
     ) -> None:
         self._kind = kind
         self._node = node
@@ -136,7 +136,7 @@ class Batcher:
         rows: int = 0,
         size_bytes: int = 0,
         right: ReceiptTerms | None = None,
-        begun: Begun | None = None,
+        begun: PendingEntry | None = None,
         leaving: Callable[[], ports.Rejected | None] | None = None,
         pause_s: float | None = None,
     ) -> asyncio.Future[Outcome]:
@@ -233,7 +233,7 @@ class Batcher:
             return
         lines = _lines(ordered)
         record = self._author.build(
-            Draft(
+            UnsignedRecord(
                 kind=self._kind,
                 body=_BODIES[self._kind](lines),
                 actor=ACTOR,

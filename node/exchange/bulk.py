@@ -48,13 +48,13 @@ from ledger.records import Record, RecordLeaf, parse_record, record_of_leaf
 from ledger.store_keys import find_header, find_record, place_of
 from ledger.tree import leaf_hash, leaf_hashes, root_of
 from ledger.types import LeafIndex
-from node.credentials.record_signer import Author, Draft
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import ACTOR, TRIES_MAX, refusals
 from node.exchange.bulk_journal import Journal
 from node.exchange.subject_tags import TagKeys
 from node.peers.rpc import RpcError
 from node.replica import ports
-from node.runtime.node import Node, Unknown
+from node.runtime.node import Node, OutcomeUnknown
 from node.system.threads import in_thread
 
 CODES: dict[str, Explanation] = {
@@ -199,7 +199,7 @@ class Bulk:
         self,
         *,
         node: Node,
-        author: Author,
+        author: RecordSigner,
         journal: Journal,
         side: str,
         tag_keys: TagKeys | None = None,
@@ -337,7 +337,7 @@ class Bulk:
             rejected = ports.Rejected(body.code, body.detail)
         else:
             root = body.lines[0].items_root if len(body.lines) == 1 else root_of(leaves)
-            draft = Draft(self._kind, body, actor, items=items, items_root=root)
+            draft = UnsignedRecord(self._kind, body, actor, items=items, items_root=root)
             answer = await self._submit(
                 self._author.build(draft),
                 {each.item.exchange_id: leaf for each, leaf in zip(entries, leaves, strict=True)},
@@ -402,7 +402,7 @@ class Bulk:
         raw = record.to_bytes()
         await asyncio.to_thread(self._journal.begin, self._side, record.record_id, raw)
         [answer] = await self._node.submit_all([record], wait="certified", timeout_s=TIMEOUT_S)
-        if isinstance(answer, Unknown) or (
+        if isinstance(answer, OutcomeUnknown) or (
             isinstance(answer, ports.Rejected) and answer.code == "busy"
         ):
             raise Interrupted("a batch was not certified in time; send the stream again")

@@ -24,8 +24,8 @@ from contracts.exchanges import (
 )
 from contracts.grants import Grant, grant, standing
 from contracts.refusals import Refusal
-from ledger.quotas import Shares, first_to_go
-from node.credentials.record_signer import Author
+from ledger.quotas import FairQuota, first_to_go
+from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable
 from node.exchange.acknowledger import Acknowledger
 from node.exchange.batcher import DISK_UNAVAILABLE
@@ -35,12 +35,12 @@ from node.exchange.release_fetcher import Attempt, ReleaseFetcher, Remember
 from node.exchange.response_builder import query_of
 from node.exchange.spool import (
     ANSWER,
-    Answer,
-    Result,
+    Chunk,
     Spool,
+    SpooledResult,
     SpoolFull,
 )
-from node.exchange.vault import NoData, Requested, Vault
+from node.exchange.vault import ConsumerEntry, NoData, Vault
 from node.runtime.node import Node
 
 TRACELESS = ("busy", "no-leader", "source-unavailable")
@@ -59,7 +59,7 @@ log = structlog.get_logger("concordat.exchange")
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class DataRequest:
     """An app's request for data. fields: None for all granted ones. actor: name of the app's token.
     official: pseudonym of the person or service that acts, empty for the app itself. sign_in: the
     ID token of a person who asks for the uses of her data, else empty."""
@@ -75,7 +75,7 @@ class Wanted:
 
 
 @dataclass(slots=True)
-class Received:
+class DataResponse:
     """Checked data, and the place of its receipt. next_offset: start of the next window, if any.
     only: the checked rows of a small result with one chunk. grant_id, version: of the grant.
     blinding: opens the receipt's commitment to the content, request_blinding the one to fields and
@@ -85,7 +85,7 @@ class Received:
     """
 
     exchange_id: bytes
-    result: Result
+    result: SpooledResult
     receipt_record: bytes
     height: int
     leaf_index: int
@@ -94,14 +94,14 @@ class Received:
     version: int
     blinding: bytes
     request_blinding: bytes
-    only: Answer | None = None
+    only: Chunk | None = None
 
     @property
     def chunks(self) -> int:
         """The number of chunks, at least 1."""
         return self.result.count
 
-    def answer(self, number: int = 0) -> Answer:
+    def answer(self, number: int = 0) -> Chunk:
         """Return a chunk's rows, 0 ≤ number < chunks."""
         return self.only or ANSWER.decode(self.result.chunk(number))
 
@@ -113,7 +113,7 @@ class Received:
 class Consumer:
     """The client side of the exchange gateway."""
 
-    def __init__(self, *, node: Node, author: Author, vault: Vault, spool: Spool) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, spool: Spool) -> None:
         self._node = node
         self._author = author
         self._vault = vault
@@ -121,8 +121,8 @@ class Consumer:
         self._fetcher = ReleaseFetcher(node=node, author=author)
         self._verifier = ReceiptVerifier(node)
         self.acknowledger = Acknowledger(node=node, author=author)
-        self._kept: dict[bytes, tuple[Received, str, float]] = {}
-        self._places: Shares[str] = Shares(node.config.limits.exchanges_in_flight_max)
+        self._kept: dict[bytes, tuple[DataResponse, str, float]] = {}
+        self._places: FairQuota[str] = FairQuota(node.config.limits.exchanges_in_flight_max)
 
     @property
     def in_flight(self) -> int:
@@ -135,12 +135,12 @@ class Consumer:
 
     async def exchange(
         self,
-        wanted: Wanted,
+        wanted: DataRequest,
         *,
         timeout_s: float,
         remember: Remember | None = None,
         before: Attempt | None = None,
-    ) -> Received:
+    ) -> DataResponse:
         """Get data under a certified receipt. Raises ExchangeRefused.
 
         remember: given if the exchange may be repeated. before: an earlier attempt, to get its
@@ -175,7 +175,7 @@ class Consumer:
             if received is None:
                 result.discard()
 
-    def _keep(self, asked: ExchangeRequest, entry: Requested) -> asyncio.Future[None]:
+    def _keep(self, asked: ExchangeRequest, entry: ConsumerEntry) -> asyncio.Future[None]:
         """Keep the entry of a request. The future is done once it is on disk.
 
         A portal keeps nothing of a person's look, and so no list of those who looked. The provider
@@ -188,7 +188,7 @@ class Consumer:
         return done
 
     async def _keep_failure(
-        self, asked: ExchangeRequest, entry: Requested, refused: ExchangeRefused
+        self, asked: ExchangeRequest, entry: ConsumerEntry, refused: ExchangeRefused
     ) -> None:
         """Keep what opens the commitments of a request that the provider may have recorded."""
         with suppress(Unavailable):
@@ -200,13 +200,13 @@ class Consumer:
         self,
         attempt: Attempt,
         known: Grant,
-        result: Result,
-        entry: Requested,
+        result: SpooledResult,
+        entry: ConsumerEntry,
         timeout_s: float,
         remember: Remember | None,
         *,
         again: bool,
-    ) -> Received:
+    ) -> DataResponse:
         """Fetch the data, and check it against the certified receipt. Raises ExchangeRefused.
 
         entry: of the exchange in the vault. It gets what opens the receipt, too.
@@ -230,7 +230,7 @@ class Consumer:
             self.acknowledger.acknowledge_retry(attempt, head.receipt_record, receipt)
         else:
             self.acknowledger.acknowledge(attempt, head.receipt_record, receipt)
-        return Received(
+        return DataResponse(
             asked.exchange_id,
             result,
             head.receipt_record,
@@ -271,7 +271,9 @@ class Consumer:
         if refusal is not None:
             raise ExchangeRefused(refusal.code, refusal.detail)
 
-    async def restored(self, asked: ExchangeRequest, app: str, chunks: Iterator[bytes]) -> Result:
+    async def restored(
+        self, asked: ExchangeRequest, app: str, chunks: Iterator[bytes]
+    ) -> SpooledResult:
         """Spool again an answer that was checked before and comes from disk. Raises
         ExchangeRefused, and the errors of `chunks`."""
         known = grant(self._node.executed_view(), asked.grant_id)
@@ -296,7 +298,7 @@ class Consumer:
             if not whole:
                 result.discard()
 
-    def keep(self, received: Received, actor: str) -> None:
+    def keep(self, received: DataResponse, actor: str) -> None:
         """Keep a large result for KEPT_S, so that its app can read on, or read its end again."""
         before, _, _ = self._kept.get(received.exchange_id, (received, "", 0.0))
         if before is not received:
@@ -313,7 +315,7 @@ class Consumer:
             if until <= self._now():
                 self.drop(exchange_id)
 
-    def kept(self, exchange_id: bytes, actor: str) -> Received | None:
+    def kept(self, exchange_id: bytes, actor: str) -> DataResponse | None:
         """Return a result that is kept for this app, or None."""
         received, whose, until = self._kept.get(exchange_id, (None, "", 0.0))
         return received if whose == actor and until > self._now() else None
@@ -328,10 +330,10 @@ class Consumer:
     def _now() -> float:
         return asyncio.get_running_loop().time()
 
-    def _result(self, actor: str, known: Grant) -> Result:
+    def _result(self, actor: str, known: Grant) -> SpooledResult:
         return self._spool.begin(owner=(actor, known.request.provider))
 
-    def _attempt(self, wanted: Wanted, known: Grant, *, repeatable: bool) -> Attempt:
+    def _attempt(self, wanted: DataRequest, known: Grant, *, repeatable: bool) -> Attempt:
         """Begin a new exchange. Raises QueryRefused."""
         offered = dataset(self._node.executed_view(), known.request.provider, known.request.dataset)
         case_blinding, actor_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
@@ -393,10 +395,10 @@ def query_bytes(query: dict[str, Any]) -> bytes:
     return data
 
 
-def _entry_of(attempt: Attempt, wanted: Wanted) -> Requested:
+def _entry_of(attempt: Attempt, wanted: DataRequest) -> ConsumerEntry:
     """Return the data that opens the request's commitments, for the consumer to keep."""
     asked = attempt.asked
-    return Requested(
+    return ConsumerEntry(
         grant_id=asked.grant_id,
         request_blinding=asked.request_blinding,
         case=wanted.case,

@@ -8,8 +8,8 @@ from contracts.exchanges import (
     request_commitment,
 )
 from ledger.codec import encode
-from ledger.quotas import Shares
-from node.credentials.record_signer import Author
+from ledger.quotas import FairQuota
+from node.credentials.record_signer import RecordSigner
 from node.exchange.batcher import Batcher
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.task_set import TaskSet
@@ -35,7 +35,9 @@ class DenialRecorder:
         denied: Number of denied requests since the node started, without failures.
     """
 
-    def __init__(self, *, node: Node, author: Author, clock: ReleaseClock, tasks: TaskSet) -> None:
+    def __init__(
+        self, *, node: Node, author: RecordSigner, clock: ReleaseClock, tasks: TaskSet
+    ) -> None:
         self._node = node
         self._clock = clock
         self._tasks = tasks
@@ -43,7 +45,7 @@ class DenialRecorder:
             "exchange.denials", node=node, author=author, pause_s=lambda: DENIAL_DELAY_S
         )
         self._pending: dict[_Key, tuple[bytes, Denial]] = {}
-        self._quota: Shares[str] = Shares(PENDING_MAX)
+        self._quota: FairQuota[str] = FairQuota(PENDING_MAX)
         self.denied = 0
 
     def record_denial(self, request: ExchangeRequest, code: str) -> None:

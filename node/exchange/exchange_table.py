@@ -16,11 +16,11 @@ from contracts.exchanges import (
     Void,
 )
 from contracts.limits import stepped_bytes
-from ledger.quotas import Kept, Shares
+from ledger.quotas import FairEvictionIndex, FairQuota
 from node.exchange.batcher import CertifiedItem
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.release_gate import ReleaseGate, StopReason
-from node.exchange.response_builder import Prepared
+from node.exchange.response_builder import PreparedResponse
 from node.exchange.vault import Vault
 from node.exchange.voids import VoidRecorder
 from node.peers.rpc import RpcError
@@ -60,7 +60,7 @@ class ProviderExchange:
         settled: Whether the node has decided if the receipt must be voided.
     """
 
-    prepared: Prepared
+    prepared: PreparedResponse
     gate: ReleaseGate
     certified: asyncio.Future[CertifiedItem]
     item: bytes = b""
@@ -110,9 +110,13 @@ class ExchangeTable:
         self._exchanges: dict[bytes, ProviderExchange] = {}
         size_max = spool_bytes_max // SPOOL_DIVISOR
         files_max = min(RETAINED_MAX, descriptors_max() // DESCRIPTOR_DIVISOR)
-        self._in_memory: Kept[bytes, str] = Kept(count_max=RETAINED_MAX, size_max=size_max)
-        self._in_files: Kept[bytes, str] = Kept(count_max=files_max, size_max=size_max)
-        self.slots: Shares[str] = Shares(in_flight_max)
+        self._in_memory: FairEvictionIndex[bytes, str] = FairEvictionIndex(
+            count_max=RETAINED_MAX, size_max=size_max
+        )
+        self._in_files: FairEvictionIndex[bytes, str] = FairEvictionIndex(
+            count_max=files_max, size_max=size_max
+        )
+        self.slots: FairQuota[str] = FairQuota(in_flight_max)
         self.repeatable: dict[bytes, asyncio.Task[ProviderExchange]] = {}
         self.served = 0
 
@@ -120,7 +124,7 @@ class ExchangeTable:
         """Return an exchange, or None if it is unknown or has ended."""
         return self._exchanges.get(exchange_id)
 
-    def add(self, prepared: Prepared) -> ProviderExchange:
+    def add(self, prepared: PreparedResponse) -> ProviderExchange:
         """Add an exchange whose receipt is about to be submitted, and start its release window."""
         gate = ReleaseGate(prepared.asked.grant_id, self._clock.monotonic_ms())
         exchange = ProviderExchange(prepared, gate, asyncio.get_running_loop().create_future())

@@ -19,7 +19,7 @@ from contracts.catalogue import QueryRefused
 from contracts.grants import Grant, grant
 from ledger.codec import encode
 from node.errors import Unavailable
-from node.exchange.consumer import Consumer, Received, Wanted, query_bytes
+from node.exchange.consumer import Consumer, DataRequest, DataResponse, query_bytes
 from node.exchange.errors import ExchangeRefused
 from node.exchange.idempotency_store import RETAINED_MS, IdempotencyEntry, IdempotencyStore
 from node.exchange.receipt_lookup import is_void
@@ -30,7 +30,7 @@ from node.runtime.node import Node
 log = structlog.get_logger("concordat.exchange")
 
 
-class OtherContent(Exception):
+class IdempotencyConflict(Exception):
     """The key belongs to another exchange."""
 
 
@@ -43,7 +43,7 @@ class _Running:
     ended: asyncio.Future[ExchangeRefused | None]
 
 
-class Retries:
+class IdempotentExchanges:
     """A layer above the consumer's gateway that carries out each exchange only once."""
 
     def __init__(self, node: Node, consumer: Consumer, retained: IdempotencyStore) -> None:
@@ -56,13 +56,16 @@ class Retries:
         """Close the store of kept answers."""
         await self._retained.close()
 
-    async def exchange(self, wanted: Wanted, key: str, *, timeout_s: float) -> Received:
-        """Get the data under the receipt of the first try. Raises ExchangeRefused, OtherContent."""
+    async def exchange(self, wanted: DataRequest, key: str, *, timeout_s: float) -> DataResponse:
+        """Get the data under the receipt of the first try.
+
+        Raises ExchangeRefused, IdempotencyConflict.
+        """
         name = self._retained.name(wanted.actor, key)
         said = _digest(wanted)
         while (running := self._running.get(name)) is not None:
             if running.said != said:
-                raise OtherContent
+                raise IdempotencyConflict
             refused = await asyncio.shield(running.ended)
             if refused is not None:
                 raise ExchangeRefused(refused.code, refused.detail)
@@ -78,11 +81,13 @@ class Retries:
             del self._running[name]
             running.ended.set_result(refused)
 
-    async def _once(self, name: bytes, said: bytes, wanted: Wanted, timeout_s: float) -> Received:
+    async def _once(
+        self, name: bytes, said: bytes, wanted: DataRequest, timeout_s: float
+    ) -> DataResponse:
         before = await self._retained.find(name)
         if before is not None:
             if before.said != said:
-                raise OtherContent
+                raise IdempotencyConflict
             if before.answer is not None:
                 received = await self._again(name, before, timeout_s)
                 if received is not None:
@@ -95,8 +100,8 @@ class Retries:
         return await self._ask(name, said, wanted, timeout_s)
 
     async def _ask(
-        self, name: bytes, before: IdempotencyEntry | bytes, wanted: Wanted, timeout_s: float
-    ) -> Received:
+        self, name: bytes, before: IdempotencyEntry | bytes, wanted: DataRequest, timeout_s: float
+    ) -> DataResponse:
         """Request the data. before: the attempt to repeat, or the digest of a new request."""
         entry = before if isinstance(before, IdempotencyEntry) else None
 
@@ -123,7 +128,7 @@ class Retries:
 
     async def _again(
         self, name: bytes, entry: IdempotencyEntry, timeout_s: float
-    ) -> Received | None:
+    ) -> DataResponse | None:
         """Return a kept answer, if its grant still stands.
 
         Returns None if it is damaged, or if the provider's node restarted and has voided its
@@ -153,7 +158,7 @@ class Retries:
         self._consumer.acknowledger.acknowledge_stored(
             entry.attempt, answer.receipt_record, answer.leaf_index, known.request.provider
         )
-        return Received(
+        return DataResponse(
             asked.exchange_id,
             result,
             answer.receipt_record,
@@ -172,7 +177,7 @@ class Retries:
         return known
 
 
-def _digest(wanted: Wanted) -> bytes:
+def _digest(wanted: DataRequest) -> bytes:
     """Hash the content of a request, to tell it from others. Raises ExchangeRefused."""
     try:
         query = query_bytes(wanted.query)

@@ -22,9 +22,9 @@ import structlog
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from ledger.quotas import Kept
+from ledger.quotas import FairEvictionIndex
 from node.credentials.identity import Identity
-from node.exchange.consumer import Received
+from node.exchange.consumer import DataResponse
 from node.exchange.release_fetcher import Attempt
 from node.replica.errors import StoreCorrupt
 from node.storage.group_commit import GroupCommitWriter
@@ -86,7 +86,9 @@ class IdempotencyStore:
         self._cipher = ChaCha20Poly1305(identity.derive("retained"))
         self._store = _opened(path, alarms)
         self._writer = GroupCommitWriter(self._store.write)
-        self._shares: Kept[bytes, str] = Kept(count_max=RETAINED_MAX, size_max=RETAINED_BYTES_MAX)
+        self._shares: FairEvictionIndex[bytes, str] = FairEvictionIndex(
+            count_max=RETAINED_MAX, size_max=RETAINED_BYTES_MAX
+        )
         self._chunks: dict[bytes, int] = {}
         self._timers: dict[bytes, asyncio.TimerHandle] = {}
         self._restore()
@@ -108,7 +110,7 @@ class IdempotencyStore:
         if self._has_room(name, entry):
             await self._writer.write(self._put(b"a" + name, _ENCODER.encode(entry)))
 
-    async def finish(self, name: bytes, entry: IdempotencyEntry, received: Received) -> None:
+    async def finish(self, name: bytes, entry: IdempotencyEntry, received: DataResponse) -> None:
         """Write an answer to disk. Keeps only the attempt if the answer exceeds the app's share.
 
         Raises Unavailable, and then keeps only the attempt, too.
@@ -206,7 +208,7 @@ class IdempotencyStore:
         except msgspec.DecodeError:  # another version of the node wrote it
             return None
 
-    def _write_chunks(self, name: bytes, received: Received) -> None:
+    def _write_chunks(self, name: bytes, received: DataResponse) -> None:
         """Write a large answer chunk by chunk, so that it is never in memory whole. Blocks."""
         for number in range(received.result.count):
             key = _chunk_key(name, number)

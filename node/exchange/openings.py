@@ -9,7 +9,7 @@ from audit.openings import Asked, Opening
 from contracts.catalogue import QueryRefused, SourceField, dataset, named_subjects, parse_query
 from contracts.grants import grant, tags_key
 from contracts.state import View
-from node.exchange.vault import Entry, Provided, Vault
+from node.exchange.vault import Entry, ProviderEntry, Vault
 
 
 def openings(
@@ -23,7 +23,7 @@ def openings(
     These are people's identifiers.
     """
     for exchange_id, entry in vault.exchanges():
-        if not isinstance(entry, Provided) or grant_id not in (None, entry.grant_id):
+        if not isinstance(entry, ProviderEntry) or grant_id not in (None, entry.grant_id):
             yield None
             continue
         yield Opening(
@@ -49,7 +49,7 @@ def people_named(view: View, entry: Entry) -> frozenset[str]:
     return named_subjects(query, offered.subject_field) or frozenset()
 
 
-def _asked(vault: Vault, view: View, entry: Provided) -> Asked:
+def _asked(vault: Vault, view: View, entry: ProviderEntry) -> Asked:
     key = tags_key(view, entry.grant_id, entry.subjects_epoch)
     named = sorted(people_named(view, entry))
     proofs = {each: vault.tag_proof(key, each) for each in named if key}

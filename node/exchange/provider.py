@@ -3,9 +3,9 @@
 `Provider` leads each request through the pipeline:
 
     authorize                  `RequestAuthorizer`, `Reservations`
-    fetch                      `Preparer`, in a thread of a `SourcePool`
-    identify data subjects     `Preparer`, with `TagKeys`
-    spool                      `Preparer`, into the `Spool`
+    fetch                      `ResponseBuilder`, in a thread of a `SourcePool`
+    identify data subjects     `ResponseBuilder`, with `TagKeys`
+    spool                      `ResponseBuilder`, into the `Spool`
     certify receipt            `ReceiptCertifier`
     release                    chunk by chunk through the `ReleaseGate`
 
@@ -27,7 +27,7 @@ from contracts.grants import Grant, grant
 from contracts.limits import SMALLEST
 from ledger.codec import encode
 from ledger.errors import Malformed
-from node.credentials.record_signer import Author
+from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable
 from node.exchange.authorizer import CATCH_UP_S, RequestAuthorizer
 from node.exchange.batcher import DISK_UNAVAILABLE
@@ -37,7 +37,7 @@ from node.exchange.receipt_certifier import ReceiptCertifier, wait_for_receipt
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.release_gate import ReleaseGate, StopReason
 from node.exchange.reservations import Reservations
-from node.exchange.response_builder import Denied, Prepared, Preparer
+from node.exchange.response_builder import Denied, PreparedResponse, ResponseBuilder
 from node.exchange.revocations import RevocationSubmitter
 from node.exchange.spool import RESUME, ReleaseHead, Spool
 from node.exchange.subject_tags import TagKeys
@@ -45,8 +45,8 @@ from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
 from node.exchange.voids import VoidRecorder
 from node.peers.rpc import Part, RpcError
-from node.privacy.access_log import Showing
-from node.privacy.usage_index import Indexing
+from node.privacy.access_log import AccessLogService
+from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import Sources
 
@@ -64,11 +64,11 @@ class Provider:
         self,
         *,
         node: Node,
-        author: Author,
+        author: RecordSigner,
         sources: Sources,
         vault: Vault,
         spool: Spool,
-        indexing: Indexing,
+        indexing: UsageIndexer,
     ) -> None:
         self._node = node
         self._vault = vault
@@ -77,7 +77,9 @@ class Provider:
         self._reservations = Reservations()
         self._starting: dict[bytes, tuple[str, asyncio.Task[ProviderExchange]]] = {}
         self.tag_keys = TagKeys(node=node, author=author, vault=vault)
-        self.showing = Showing(node=node, vault=vault, indexing=indexing, tag_keys=self.tag_keys)
+        self.showing = AccessLogService(
+            node=node, vault=vault, indexing=indexing, tag_keys=self.tag_keys
+        )
         self.revocations = RevocationSubmitter(
             node=node, author=author, vault=vault, tasks=self._tasks
         )
@@ -91,7 +93,7 @@ class Provider:
             vault=vault,
             revocations=self.revocations.pending,
         )
-        self._preparer = Preparer(
+        self._preparer = ResponseBuilder(
             node=node,
             sources=sources,
             vault=vault,
@@ -248,7 +250,9 @@ class Provider:
         self._certifier.submit(exchange)
         return exchange
 
-    async def _fetch_within_limits(self, request: ExchangeRequest, authorized: Grant) -> Prepared:
+    async def _fetch_within_limits(
+        self, request: ExchangeRequest, authorized: Grant
+    ) -> PreparedResponse:
         """Read the data and reserve its amounts. Excess data becomes a refusal with a receipt."""
         clock = self._node.ledger_clock
         refusal = self._reservations.begin(self._refresh(authorized), time_ms=clock.now_ms())

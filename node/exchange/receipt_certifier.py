@@ -9,18 +9,18 @@ import structlog
 from contracts.limits import Counts
 from contracts.refusals import Refusal
 from ledger.codec import encode
-from node.credentials.record_signer import Author
+from node.credentials.record_signer import RecordSigner
 from node.exchange.batcher import TIMEOUT_S, Batcher, CertifiedItem, Outcome
 from node.exchange.denials import DenialRecorder
 from node.exchange.exchange_table import ExchangeTable, ProviderExchange
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.release_gate import StopReason
 from node.exchange.reservations import Reservations
-from node.exchange.response_builder import Preparer
+from node.exchange.response_builder import ResponseBuilder
 from node.exchange.vault import Vault
 from node.peers.rpc import RpcError
 from node.replica import ports
-from node.runtime.node import Node, Unknown
+from node.runtime.node import Node, OutcomeUnknown
 
 DELAY_PER_EXCHANGE_S = 0.001
 """Batching delay for each additional exchange in flight."""
@@ -55,10 +55,10 @@ class ReceiptCertifier:
         self,
         *,
         node: Node,
-        author: Author,
+        author: RecordSigner,
         vault: Vault,
         table: ExchangeTable,
-        preparer: Preparer,
+        preparer: ResponseBuilder,
         reservations: Reservations,
         denials: DenialRecorder,
         clock: ReleaseClock,
@@ -124,7 +124,9 @@ class ReceiptCertifier:
             self._table.open(exchange, outcome)
             return
         self._reservations.end(request.grant_id, prepared.counts)
-        if isinstance(outcome, Unknown):  # the node is stopping; recovery settles the exchange
+        if isinstance(
+            outcome, OutcomeUnknown
+        ):  # the node is stopping; recovery settles the exchange
             outcome = TIMED_OUT
         else:
             self._vault.end(request.exchange_id)

@@ -28,19 +28,23 @@ from ledger.attachments import parse_items
 from ledger.blocks import parse_any_leaf
 from ledger.errors import Malformed
 from ledger.records import Record, RecordLeaf, parse_leaf, record_of_leaf
-from ledger.store_keys import Place, find_record, read_leaf
+from ledger.store_keys import RecordLocation, find_record, read_leaf
 from ledger.types import LeafIndex
 from node.exchange.vault import Unfinished
 from node.replica import ports
 from node.runtime.node import Node
 
 LINES_REMEMBERED_MAX = 8
-"""Limit of the records whose lines `Lines` caches, for exchanges that ask about them together."""
+"""Limit of the records whose lines `ReceiptLineCache` caches, for exchanges that ask about them
+together.
+"""
 
 _HALVES = ("exchange.receipts", "exchange.acknowledgements", "exchange.voids")
 
 
-async def certified_place(node: Node, record_id: bytes, *, timeout_s: float) -> Place | None:
+async def certified_place(
+    node: Node, record_id: bytes, *, timeout_s: float
+) -> RecordLocation | None:
     """Wait until a record is certified here. Returns its place, or None if it takes longer."""
     place = find_record(node.store.get, record_id)
     if place is not None and place.height <= node.events.certified_height:
@@ -63,7 +67,7 @@ def items_at(
             yield line, parse_item(data)
 
 
-class Lines:
+class ReceiptLineCache:
     """A cache of the lines of records of one kind, by item.
 
     Exchanges whose receipts share a record ask about it one after the other, so each record is

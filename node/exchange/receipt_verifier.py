@@ -20,13 +20,13 @@ from contracts.limits import stepped, stepped_bytes
 from ledger.errors import Malformed
 from ledger.tree import root_of
 from node.exchange.errors import ExchangeRefused
-from node.exchange.receipt_lookup import Lines, certified_place
+from node.exchange.receipt_lookup import ReceiptLineCache, certified_place
 from node.exchange.response_builder import query_of
 from node.exchange.spool import (
     ANSWER,
-    Answer,
+    Chunk,
     ReleaseHead,
-    Result,
+    SpooledResult,
     rows_fault,
 )
 from node.exchange.subject_tags import CheckedTags
@@ -38,7 +38,7 @@ class ReceiptVerifier:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._lines = Lines(node, kind="exchange.receipts")
+        self._lines = ReceiptLineCache(node, kind="exchange.receipts")
         self._tags = CheckedTags()
 
     async def verify(
@@ -133,8 +133,8 @@ class ReceiptVerifier:
 
 
 def verify_content(
-    asked: ExchangeRequest, receipt: Receipt, result: Result, next_offset: int | None
-) -> Answer | None:
+    asked: ExchangeRequest, receipt: Receipt, result: SpooledResult, next_offset: int | None
+) -> Chunk | None:
     """Check the fields of each chunk, all rows and bytes against the receipt, and that the next
     window begins behind these rows. Else an app could read the same window for ever.
 

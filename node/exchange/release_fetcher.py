@@ -15,13 +15,13 @@ from contracts.grants import Grant
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import exchange_request_statement
-from node.credentials.record_signer import Author
+from node.credentials.record_signer import RecordSigner
 from node.exchange.errors import ExchangeRefused
 from node.exchange.spool import (
     RELEASE_HEAD,
     ReleaseHead,
-    Result,
     Resume,
+    SpooledResult,
     fits,
 )
 from node.peers.rpc import PeerUnavailable, RpcError, method_at
@@ -61,7 +61,7 @@ class IncomingTransfer:
     changed chunk ends the exchange at once.
     """
 
-    def __init__(self, result: Result) -> None:
+    def __init__(self, result: SpooledResult) -> None:
         self.result = result
         self.head: ReleaseHead | None = None
         self._head_bytes = b""
@@ -109,7 +109,7 @@ class IncomingTransfer:
 class ReleaseFetcher:
     """The client of the `exchange` and `resume` RPCs."""
 
-    def __init__(self, *, node: Node, author: Author) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner) -> None:
         self._node = node
         self._author = author
 
@@ -117,7 +117,7 @@ class ReleaseFetcher:
         self,
         attempt: Attempt,
         known: Grant,
-        result: Result,
+        result: SpooledResult,
         timeout_s: float,
         remember: Remember | None,
     ) -> ReleaseHead:

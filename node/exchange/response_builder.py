@@ -49,25 +49,25 @@ from node.exchange.batcher import DISK_UNAVAILABLE, ReceiptTerms
 from node.exchange.source_pool import SourcePool
 from node.exchange.spool import (
     CHUNK_BYTES_MAX,
-    Result,
     Row,
     ShownSubjects,
     Spool,
+    SpooledResult,
     SpoolFull,
     chunks_of,
 )
 from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import (
-    Begun,
-    Provided,
+    PendingEntry,
+    ProviderEntry,
     SubjectsExhausted,
-    Tagged,
+    SubjectTag,
     TagKey,
     Unfinished,
     Vault,
 )
 from node.peers.rpc import RpcError
-from node.privacy.access_log import Showing
+from node.privacy.access_log import AccessLogService
 from node.privacy.id_token import SignInRefused
 from node.runtime.node import Node
 from node.sources.base import (
@@ -109,7 +109,7 @@ _KNOWN = (
 
 
 @dataclass(slots=True)
-class Prepared:
+class PreparedResponse:
     """Data that is ready to leave, with the content of its receipt. known: the grant as it was when
     the source was read. subjects: None if the dataset names none. begun: data that is kept before
     the receipt leaves. Both are None once that is certified. shown: the tags of the people whom the
@@ -119,11 +119,11 @@ class Prepared:
     asked: ExchangeRequest
     known: Grant
     right: ReceiptTerms
-    result: Result
+    result: SpooledResult
     blinding: bytes
     receipt: Receipt
     subjects: "_Subjects | None"
-    begun: Begun | None
+    begun: PendingEntry | None
     shown: ShownSubjects | None = None
     next_offset: int | None = None
     denied: Denied | None = None
@@ -164,7 +164,7 @@ class _Subjects:
     them; then there are proofs."""
 
     epoch: int
-    tagged: Sequence[Tagged] = ()
+    tagged: Sequence[SubjectTag] = ()
     named: bool = False
 
 
@@ -195,7 +195,7 @@ class _People:
             yield row[:width]
 
 
-class Preparer:
+class ResponseBuilder:
     """The part of a provider that reads sources."""
 
     def __init__(
@@ -206,7 +206,7 @@ class Preparer:
         vault: Vault,
         spool: Spool,
         tag_keys: TagKeys,
-        showing: Showing,
+        showing: AccessLogService,
     ) -> None:
         self._node = node
         self._showing = showing
@@ -218,7 +218,7 @@ class Preparer:
         self._short, self._long = SourcePool(), SourcePool()
         self._silent: set[str] = set()  # datasets whose latest read failed or took too long
 
-    async def prepare(self, asked: ExchangeRequest, known: Grant) -> Prepared:
+    async def prepare(self, asked: ExchangeRequest, known: Grant) -> PreparedResponse:
         """Read the data of an admissible request. Raises Denied, RpcError."""
         offered = dataset(self._node.executed_view(), known.request.provider, known.request.dataset)
         assert offered is not None, "an approved grant has its dataset"
@@ -269,7 +269,7 @@ class Preparer:
 
     def refused(
         self, asked: ExchangeRequest, known: Grant, denied: Denied, subjects: "_Subjects | None"
-    ) -> Prepared:
+    ) -> PreparedResponse:
         """Prepare an empty answer in place of a refusal that the data caused. Raises RpcError.
 
         Its receipt counts like any other, so that nobody can probe the data by refused requests. It
@@ -292,7 +292,9 @@ class Preparer:
         prepared.denied = denied
         return prepared
 
-    def replace_with_refusal(self, prepared: Prepared, refusal: Refusal) -> Prepared:
+    def replace_with_refusal(
+        self, prepared: PreparedResponse, refusal: Refusal
+    ) -> PreparedResponse:
         """Discard a response that exceeds its grant's limits, and prepare a refusal that counts.
 
         Raises:
@@ -340,8 +342,8 @@ class Preparer:
         offered: Dataset,
         reading: _Reading,
         key: TagKey | None,
-        result: Result,
-    ) -> Prepared:
+        result: SpooledResult,
+    ) -> PreparedResponse:
         """Read the content, and prepare its receipt. Blocks. key: of the subject tags, if any.
 
         Raises SubjectsExhausted if the answer is about more people than the grant allows, and the
@@ -368,7 +370,7 @@ class Preparer:
         return prepared
 
     def _read(
-        self, asked: ExchangeRequest, reading: _Reading, people: _People, result: Result
+        self, asked: ExchangeRequest, reading: _Reading, people: _People, result: SpooledResult
     ) -> RowLimits:
         """Read the rows into the result, and note whom they are about. Blocks."""
         limits, query, rows_max = self._limits, reading.query, self._limits.result_rows_max
@@ -414,10 +416,10 @@ class Preparer:
         self,
         asked: ExchangeRequest,
         known: Grant,
-        result: Result,
+        result: SpooledResult,
         more: Counts,
         subjects: _Subjects | None,
-    ) -> Prepared:
+    ) -> PreparedResponse:
         """Make the commitments to a finished result, and keep the data that opens them.
 
         more: the amounts that the exchange counts. subjects: None if the dataset names none.
@@ -427,10 +429,10 @@ class Preparer:
         tags = [each.tag for each in tagged]
         named = None if subjects is None else (subjects_blinding, tags)
         receipt = self._receipt(asked, result, more, named, blinding)
-        begun = Begun(
+        begun = PendingEntry(
             asked.exchange_id,
             Unfinished(asked.grant_id, self._node.events.height),
-            Provided(
+            ProviderEntry(
                 asked.grant_id,
                 asked.request_blinding,
                 blinding,
@@ -449,12 +451,14 @@ class Preparer:
             proofs = b"".join([each.proof for each in tagged])
             shown = ShownSubjects(subjects_blinding, proofs)
         right = ReceiptTerms(*terms, epoch)
-        return Prepared(asked, known, right, result, blinding, receipt, subjects, begun, shown)
+        return PreparedResponse(
+            asked, known, right, result, blinding, receipt, subjects, begun, shown
+        )
 
     def _receipt(
         self,
         asked: ExchangeRequest,
-        result: Result,
+        result: SpooledResult,
         more: Counts,
         named: tuple[bytes, Sequence[bytes]] | None,
         blinding: bytes,
@@ -514,7 +518,7 @@ def _translated(error: Exception, name: str) -> Exception:
     return error
 
 
-def _thrown_away(done: "asyncio.Future[Prepared]", result: Result) -> None:
+def _thrown_away(done: "asyncio.Future[PreparedResponse]", result: SpooledResult) -> None:
     """Discard a result that nobody waits for."""
     if not done.cancelled():
         done.exception()

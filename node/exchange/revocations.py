@@ -3,7 +3,7 @@
 import asyncio
 
 from ledger.records import Record
-from node.credentials.record_signer import Author
+from node.credentials.record_signer import RecordSigner
 from node.exchange.batcher import (
     TRANSIENT_REJECTIONS,
 )
@@ -11,7 +11,7 @@ from node.exchange.release_gate import PendingRevocations
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
 from node.replica import ports
-from node.runtime.node import Node, Unknown
+from node.runtime.node import Node, OutcomeUnknown
 
 RETRY_S = 1.0
 """Delay before a record is resubmitted after a transient rejection."""
@@ -25,7 +25,7 @@ class RevocationSubmitter:
             whose revocation was pending at the last shutdown.
     """
 
-    def __init__(self, *, node: Node, author: Author, vault: Vault, tasks: TaskSet) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, tasks: TaskSet) -> None:
         self._node = node
         self._author = author
         self._vault = vault
@@ -58,7 +58,7 @@ class RevocationSubmitter:
     async def _submit(self, grant_id: bytes, record: Record, *, stored_id: bytes) -> None:
         while not self._tasks.is_stopping:
             outcome = await self._node.submit(record.to_bytes(), wait="certified", timeout_s=None)
-            if isinstance(outcome, Unknown):
+            if isinstance(outcome, OutcomeUnknown):
                 return  # the node is stopping
             if isinstance(outcome, ports.Accepted) or outcome.code not in TRANSIENT_REJECTIONS:
                 self.pending.end(grant_id)

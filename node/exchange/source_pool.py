@@ -21,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from ledger.quotas import Shares
+from ledger.quotas import FairQuota
 
 THREADS_MAX = 8
 """Limit of the threads of one `SourcePool`. The exchanges in flight limit the waiting reads."""
@@ -60,8 +60,8 @@ class SourcePool:
         self._executor = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="source")
         self._lock = threading.Lock()
         self._waiting: OrderedDict[_Line, deque[_Read]] = OrderedDict()
-        self._consumers: Shares[str] = Shares(THREADS_MAX)
-        self._sources: Shares[str] = Shares(THREADS_MAX)
+        self._consumers: FairQuota[str] = FairQuota(THREADS_MAX)
+        self._sources: FairQuota[str] = FairQuota(THREADS_MAX)
         self._threads = 0
         self._looking = False
 

@@ -1,6 +1,6 @@
 """An exchange's result on its way: its chunks, the messages that release them, and the spool.
 
-Each chunk is an `Answer` of its own, so neither side ever holds more than a chunk of a result. The
+Each chunk is an `Chunk` of its own, so neither side ever holds more than a chunk of a result. The
 receipt's response commitment is to the RFC 6962 root over the chunks, whose leaf hashes are in the
 release's head. So the consumer checks each chunk as it arrives, and an interrupted release goes on
 with the next chunk.
@@ -24,7 +24,7 @@ from msgspec import Meta
 
 from contracts.catalogue import VALUES_MAX
 from ledger.codec import Decoder, Format, encode
-from ledger.quotas import Shares
+from ledger.quotas import FairQuota
 from ledger.tree import leaf_hash
 from ledger.types import Hash, Natural
 from ledger.vrf import PROOF_BYTES
@@ -52,7 +52,7 @@ Value = str | int | bool | None
 Row = tuple[Value, ...]
 
 
-class Answer(Format, frozen=True):
+class Chunk(Format, frozen=True):
     """A chunk of an exchange's content.
 
     fields: the requested ones, in that order. rows: a value for each field; decimals, dates and
@@ -101,7 +101,7 @@ class Resume(Format, frozen=True):
     number: Natural
 
 
-ANSWER: Decoder[Answer] = Decoder(Answer, what="answer", bytes_max=CHUNK_BYTES_MAX)
+ANSWER: Decoder[Chunk] = Decoder(Chunk, what="answer", bytes_max=CHUNK_BYTES_MAX)
 RELEASE_HEAD: Decoder[ReleaseHead] = Decoder(ReleaseHead, what="release", bytes_max=HEAD_BYTES_MAX)
 RESUME: Decoder[Resume] = Decoder(Resume, what="resumption", bytes_max=256)
 
@@ -116,10 +116,10 @@ def chunks_of(fields: Sequence[str], rows: Iterable[Row]) -> Iterator[bytes]:
         gathered.append(row)
         size += row_bytes(row)
         if size >= CHUNK_BYTES:
-            yield encode(Answer(names, tuple(gathered)))
+            yield encode(Chunk(names, tuple(gathered)))
             gathered, size, empty = [], 0, False
     if gathered or empty:
-        yield encode(Answer(names, tuple(gathered)))
+        yield encode(Chunk(names, tuple(gathered)))
 
 
 def row_bytes(row: Row) -> int:
@@ -129,7 +129,7 @@ def row_bytes(row: Row) -> int:
     )
 
 
-def rows_fault(answer: Answer) -> str | None:
+def rows_fault(answer: Chunk) -> str | None:
     """Return the fault of a chunk that no honest provider makes, else None."""
     width = len(answer.fields)
     if any(len(row) != width for row in answer.rows):
@@ -166,13 +166,13 @@ class Spool:
     def __init__(self, folder: Path, *, bytes_max: int) -> None:
         self._folder = folder
         self._lock = threading.Lock()
-        self._shares: Shares[str] = Shares(bytes_max)
-        self._parts: Shares[Owner] = Shares(bytes_max)
-        self._spare: dict[Result, None] = {}
+        self._shares: FairQuota[str] = FairQuota(bytes_max)
+        self._parts: FairQuota[Owner] = FairQuota(bytes_max)
+        self._spare: dict[SpooledResult, None] = {}
 
-    def begin(self, *, owner: Owner) -> "Result":
+    def begin(self, *, owner: Owner) -> "SpooledResult":
         """Create an empty result whose bytes count against the quota of `owner`."""
-        return Result(self, self._folder, owner=owner)
+        return SpooledResult(self, self._folder, owner=owner)
 
     def take(self, owner: Owner, size_bytes: int) -> None:
         """Count more spooled bytes, and discard spare results if they need room. Raises SpoolFull.
@@ -192,12 +192,12 @@ class Spool:
                 del self._spare[oldest]
             oldest.discard()
 
-    def spare(self, result: "Result") -> None:
+    def spare(self, result: "SpooledResult") -> None:
         """Discard a result once others need its room."""
         with self._lock:
             self._spare[result] = None
 
-    def forget(self, result: "Result") -> None:
+    def forget(self, result: "SpooledResult") -> None:
         """Note that a result is being discarded."""
         with self._lock:
             self._spare.pop(result, None)
@@ -209,7 +209,7 @@ class Spool:
             self._parts.give_back(owner, size_bytes)
 
 
-class Result:
+class SpooledResult:
     """One result. Write it with `add` and `finish`, then read and `discard` it.
 
     Attributes:

@@ -26,13 +26,13 @@ from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.types import Hash, PublicKey
 from ledger.vrf import PROOF_BYTES, VrfKey
-from node.credentials.record_signer import Author, Draft
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable
 from node.exchange.batcher import ACTOR, DISK_UNAVAILABLE, TIMEOUT_S
 from node.exchange.vault import TagKey, Vault
 from node.peers.rpc import Part, PeerUnavailable, RpcError, first_chunk, method_at
 from node.replica import ports
-from node.runtime.node import Node, Unknown
+from node.runtime.node import Node, OutcomeUnknown
 
 TAG_KEY = "tag-key"
 """The RPC between the nodes of one department."""
@@ -76,7 +76,7 @@ _SHARED: Decoder[SharedKey] = Decoder(SharedKey, what="key of subject tags", byt
 class TagKeys:
     """The keys of one department's grants, as its provider's side uses them."""
 
-    def __init__(self, *, node: Node, author: Author, vault: Vault) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault) -> None:
         self._node = node
         self._author = author
         self._vault = vault
@@ -148,10 +148,10 @@ class TagKeys:
         await self._keep(public_key, seed)
         shared = SharedKey(public_key, seed)
         await asyncio.gather(*(self._give(each, shared) for each in self._others()))
-        draft = Draft("subjects.key", SubjectsKey(grant_id, epoch, public_key), ACTOR)
+        draft = UnsignedRecord("subjects.key", SubjectsKey(grant_id, epoch, public_key), ACTOR)
         record = self._author.build(draft).to_bytes()
         outcome = await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
-        if isinstance(outcome, Unknown):
+        if isinstance(outcome, OutcomeUnknown):
             raise RpcError("not-certified", "the key of the subject tags was not certified in time")
         if isinstance(outcome, ports.Rejected) and outcome.code != "other-epoch":
             raise RpcError(outcome.code, outcome.detail)

@@ -7,7 +7,7 @@ nobody.
 
 | key                         | value                                                              |
 |-----------------------------|--------------------------------------------------------------------|
-| `x` exchange id             | `Provided` or `Requested`, never rows                              |
+| `x` exchange id             | `ProviderEntry` or `ConsumerEntry`, never rows                              |
 | `k` public key              | the private key of a grant's subject tags                          |
 | `s` secret of a subject     | its tag, and the proof if a query named that person                |
 | `n` secret of a public key  | number of distinct subjects who have tags under it                 |
@@ -69,7 +69,7 @@ IF_DAMAGED = (
 """The remedy for a vault that does not open."""
 
 
-class Tagged(NamedTuple):
+class SubjectTag(NamedTuple):
     """A subject's tag, 32 bytes, and its proof, 80 bytes or none."""
 
     tag: bytes
@@ -84,16 +84,16 @@ class TagKey:
     epoch: int
     prover: VrfKey
 
-    def tagged(self, identifier: str, *, proof: bool) -> Tagged:
+    def tagged(self, identifier: str, *, proof: bool) -> SubjectTag:
         """Compute a subject's tag, which takes a quarter of a millisecond, and perhaps its
         proof."""
         if not proof:
-            return Tagged(subject_tag(self.prover, self.grant_id, identifier))
+            return SubjectTag(subject_tag(self.prover, self.grant_id, identifier))
         made = tag_proof(self.prover, self.grant_id, identifier)
-        return Tagged(tag_of(made), made)
+        return SubjectTag(tag_of(made), made)
 
 
-class Provided(msgspec.Struct, frozen=True, array_like=True, tag="provider"):
+class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"):
     """The entry of an exchange at its provider's node: all that opens its receipt.
 
     query: as the consumer sent it. subject_tags: of the answer's data subjects. subjects_epoch: of
@@ -118,7 +118,7 @@ class NoData(msgspec.Struct, frozen=True, array_like=True):
     time_ms: int
 
 
-class Requested(msgspec.Struct, array_like=True, tag="consumer"):
+class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
     """The entry of an exchange at its consumer's node. It grows while the exchange goes on.
 
     app: name of the token that asked. actor: the same, or the pseudonym of a person. tag_proofs:
@@ -141,7 +141,7 @@ class Requested(msgspec.Struct, array_like=True, tag="consumer"):
     failed: NoData | None = None
 
 
-Entry = Provided | Requested
+Entry = ProviderEntry | ConsumerEntry
 
 _ENTRY = msgspec.msgpack.Decoder(Entry)
 
@@ -154,13 +154,13 @@ class SubjectsExhausted(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Begun:
+class PendingEntry:
     """A provider's exchange that is about to get its receipt. asked_ms: Unix time of its
     request."""
 
     exchange_id: bytes
     unfinished: Unfinished
-    entry: Provided
+    entry: ProviderEntry
     asked_ms: int = 0
 
 
@@ -231,12 +231,12 @@ class Vault:
         It raises Unavailable, and then nothing is kept.
         """
         changes = self._entry(exchange_id, entry)
-        if isinstance(entry, Requested):
+        if isinstance(entry, ConsumerEntry):
             changes[self._index("case", entry.case) + exchange_id] = b""
             changes[self._index("actor", entry.actor) + exchange_id] = b""
         return self._writer.write(changes)
 
-    def begin(self, exchanges: Sequence[Begun]) -> asyncio.Future[None]:
+    def begin(self, exchanges: Sequence[PendingEntry]) -> asyncio.Future[None]:
         """Keep exchanges of this provider as `keep` does, and note that they are under way."""
         changes: dict[bytes, bytes | None] = {}
         asked: dict[bytes, FieldsAsked] = {}
@@ -268,7 +268,7 @@ class Vault:
             exchanges, {field: (at, number) for field, (at, number) in first.items()}
         )
 
-    def _count(self, begun: Begun) -> FieldsAsked:
+    def _count(self, begun: PendingEntry) -> FieldsAsked:
         """Count an exchange, and note the fields that nobody asked for before."""
         grant_id = begun.unfinished.grant_id
         known = self._asked.get(grant_id) or self.fields_asked(grant_id) or FieldsAsked(0, {})
@@ -328,13 +328,13 @@ class Vault:
 
     def requested(
         self, role: Role, value: str, *, after: bytes = b""
-    ) -> Iterator[tuple[bytes, Requested]]:
+    ) -> Iterator[tuple[bytes, ConsumerEntry]]:
         """Yield the entries of this node's requests under a case number or by an actor, by exchange
         id. after: the id behind which to begin. Blocks."""
         prefix = self._index(role, value)
         for key in self._store.keys(prefix, after=prefix + after):
             entry = self.get(key[len(prefix) :])
-            if isinstance(entry, Requested):
+            if isinstance(entry, ConsumerEntry):
                 yield key[len(prefix) :], entry
 
     def holds(self, exchange_id: bytes) -> bool:
@@ -343,7 +343,7 @@ class Vault:
 
     def tags(
         self, key: TagKey, identifiers: Sequence[str], *, proofs: bool, subjects_max: int = 0
-    ) -> list[Tagged]:
+    ) -> list[SubjectTag]:
         """Return the tag of each subject, and its proof if `proofs`. Blocks.
 
         identifiers: each once. Tags are computed on first sight, and then kept. subjects_max: limit
@@ -352,8 +352,8 @@ class Vault:
         no subject any more. A subject counts from its first answer on, even if that was never
         released.
         """
-        made: dict[bytes, Tagged] = {}
-        tags: list[Tagged] = []
+        made: dict[bytes, SubjectTag] = {}
+        tags: list[SubjectTag] = []
         for identifier in identifiers:
             name = self._subject(key.prover.public_key, identifier)
             tagged = self._tagged(name)
@@ -400,12 +400,12 @@ class Vault:
         tagged = self._tagged(self._subject(public_key, identifier))
         return None if tagged is None else tagged.proof or None
 
-    def _tagged(self, name: bytes) -> Tagged | None:
+    def _tagged(self, name: bytes) -> SubjectTag | None:
         sealed = self._store.get(name)
         if sealed is None:
             return None
         entry = self._open(name, sealed)
-        return Tagged(entry[:TAG_BYTES], entry[TAG_BYTES:])
+        return SubjectTag(entry[:TAG_BYTES], entry[TAG_BYTES:])
 
     def keep_tag_key(self, public_key: bytes, seed: bytes) -> asyncio.Future[None]:
         """Keep the key of a grant's subject tags. The future is done once it is on disk, or raises

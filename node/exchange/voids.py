@@ -6,7 +6,7 @@ from contracts.exchanges import (
     Void,
 )
 from ledger.codec import encode
-from node.credentials.record_signer import VALID_MS, Author
+from node.credentials.record_signer import VALID_MS, RecordSigner
 from node.exchange.authorizer import CATCH_UP_S
 from node.exchange.batcher import (
     TRANSIENT_REJECTIONS,
@@ -30,7 +30,7 @@ class VoidRecorder:
     a shutdown interrupts is submitted by `recover` after the next start.
     """
 
-    def __init__(self, *, node: Node, author: Author, vault: Vault, tasks: TaskSet) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, tasks: TaskSet) -> None:
         self._node = node
         self._department = author.department
         self._vault = vault

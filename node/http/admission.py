@@ -19,7 +19,7 @@ from starlette.datastructures import Headers
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from ledger.quotas import Shares
+from ledger.quotas import FairQuota
 from node.config import HttpSection
 from node.credentials.tokens import Token, holder
 from node.http.availability import check_backfilled, check_in_service
@@ -27,7 +27,7 @@ from node.http.json_limits import check_json
 from node.http.problems import Problem
 from node.system.listener import ConnectionSlot, client_network
 from node.system.rlimits import descriptors_max
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 RETRY_AFTER_MS = 1_000
 
@@ -91,7 +91,7 @@ class ConcurrencyLimiter:
     def __init__(self, kind: str, limit: Callable[[], int]) -> None:
         self._kind = kind
         self._limit = limit
-        self._quota: Shares[str] = Shares(0)
+        self._quota: FairQuota[str] = FairQuota(0)
 
     @contextmanager
     def slot(self, principal: str) -> Iterator[None]:
@@ -118,7 +118,7 @@ class ConsoleUser(Protocol):
     """A person who is signed in to the console."""
 
     @property
-    def service(self) -> Service:
+    def service(self) -> Department:
         """The person's department."""
 
     @property
@@ -159,8 +159,8 @@ class AdmissionMiddleware:
     def __init__(
         self,
         api: ASGIApp,
-        service: Service,
-        make_console: Callable[[Service], Awaitable[ConsoleApp]] | None = None,
+        service: Department,
+        make_console: Callable[[Department], Awaitable[ConsoleApp]] | None = None,
     ) -> None:
         self._api = api
         self._service = service
@@ -240,7 +240,7 @@ class AdmissionMiddleware:
             except Problem as problem:
                 await console.refuse(problem, scope, receive, send)
 
-    async def _authenticate(self, path: str, headers: Headers) -> tuple[Service, Token]:
+    async def _authenticate(self, path: str, headers: Headers) -> tuple[Department, Token]:
         """Return the request's department and token. Raises Problem if it has no valid token."""
         authorization = headers.get("authorization", "")
         if not authorization and self._console is not None and SESSION_API_PATHS.fullmatch(path):

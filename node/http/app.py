@@ -9,7 +9,7 @@ from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse
 from starlette.types import ASGIApp
 
-from node.errors import NotCounted, Unavailable
+from node.errors import StatsNotReady, Unavailable
 from node.http.admission import AdmissionMiddleware, ConsoleApp
 from node.http.authorization import Anybody
 from node.http.middleware import RequestMiddleware, TrustedProxyMiddleware
@@ -45,10 +45,10 @@ from node.http.routes import (
     usage_stats,
 )
 from node.http.routing import StrictRoute
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 
-def make_app(service: Service) -> ASGIApp:
+def make_app(service: Department) -> ASGIApp:
     """Build the ASGI application of one node: the routes and the console, inside the middleware."""
     make_console = _pages if service.config.console.enabled else None
     app: ASGIApp = AdmissionMiddleware(make_routes(service), service, make_console)
@@ -56,7 +56,7 @@ def make_app(service: Service) -> ASGIApp:
     return TrustedProxyMiddleware(app, service.node)
 
 
-async def _pages(service: Service) -> ConsoleApp:
+async def _pages(service: Department) -> ConsoleApp:
     """Make the pages. They are imported only now: a node that nobody looks at needs none."""
 
     def make() -> ConsoleApp:
@@ -67,7 +67,7 @@ async def _pages(service: Service) -> ConsoleApp:
     return await asyncio.to_thread(make)
 
 
-def make_routes(service: Service) -> FastAPI:
+def make_routes(service: Department) -> FastAPI:
     """Make the application with every route, but without the middleware."""
     app = FastAPI(
         title="Concordat node",
@@ -80,9 +80,9 @@ def make_routes(service: Service) -> FastAPI:
         redirect_slashes=False,  # an address with / at its end is another one
     )
     app.state.service = service
-    app.state.steps = events.Steps(service)
+    app.state.steps = events.EventFeed(service)
     app.state.proofs = anyio.CapacityLimiter(1)
-    app.state.harvests = dcat.Harvests()
+    app.state.harvests = dcat.DcatCache()
     parts = (
         exchanges,
         records,
@@ -113,7 +113,7 @@ def make_routes(service: Service) -> FastAPI:
     app.add_exception_handler(RequestValidationError, answer_validation)
     app.add_exception_handler(HTTPException, answer_http)
     app.add_exception_handler(Unavailable, answer_unavailable)
-    app.add_exception_handler(NotCounted, answer_uncounted)
+    app.add_exception_handler(StatsNotReady, answer_uncounted)
     app.add_exception_handler(Exception, answer_failure)
     return app
 

@@ -11,23 +11,23 @@ from node.credentials.roles import READERS, ROLES
 from node.credentials.tokens import Token
 from node.http.problems import Problem
 from node.http.schemas.sharing import ShortId
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 
-def service_of(request: Request) -> Service:
+def service_of(request: Request) -> Department:
     """Return the parts of the node for the department of the request's token.
 
     Without a token, they are those of the department that runs the node.
     """
-    service: Service = request.scope.get("state", {}).get("service") or request.app.state.service
+    service: Department = request.scope.get("state", {}).get("service") or request.app.state.service
     return service
 
 
-async def _service(request: Request) -> Service:
+async def _service(request: Request) -> Department:
     return service_of(request)
 
 
-ServiceDep = Annotated[Service, Depends(_service)]
+ServiceDep = Annotated[Department, Depends(_service)]
 """Each dependency costs FastAPI 50 µs a request. So other dependencies call `service_of`."""
 
 
@@ -65,7 +65,7 @@ Operator = Annotated[Token, Depends(needs("operator"))]
 # The command line shows the first 16 characters of an id, and people copy them.
 
 
-def whole_id(service: Service, text: str, *, what: str) -> str:
+def whole_id(service: Department, text: str, *, what: str) -> str:
     """Return the one id that begins with `text`, by this node's store. A whole id is not looked up.
 
     what: "grant", "proposal", "record key" or "record". Raises Problem unless exactly one id fits.

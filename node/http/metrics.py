@@ -13,12 +13,12 @@ from prometheus_client.metrics_core import Metric
 from prometheus_client.registry import Collector
 
 from contracts.consortium import RULES_KNOWN
-from node.tasks.department import Service
+from node.tasks.department import Department
 from node.tasks.health import VERSION
 from node.tasks.health_checks import STATES
 
 
-def exposition(service: Service) -> bytes:
+def exposition(service: Department) -> bytes:
     """Return all metrics of a node as text."""
     registry = CollectorRegistry()
     ProcessCollector(registry=registry)
@@ -29,7 +29,7 @@ def exposition(service: Service) -> bytes:
 class _Present(Collector):
     """The values of this moment."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Department) -> None:
         self._service = service
 
     def collect(self) -> Iterator[Metric]:

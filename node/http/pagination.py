@@ -10,7 +10,16 @@ import msgspec
 from fastapi import Depends, Query, Request
 
 from contracts.catalogue import Dataset, parse_dataset
-from contracts.grants import Act, Emergency, Grant, Pending, due_ms, exhausted, standing, turn
+from contracts.grants import (
+    Emergency,
+    Grant,
+    GrantEvent,
+    PendingVersion,
+    due_ms,
+    exhausted,
+    standing,
+    turn,
+)
 from contracts.limits import SMALLEST
 from contracts.registry import CONTRACTS
 from contracts.state_machine import parse_tip
@@ -24,13 +33,13 @@ from node.http.schemas.sharing import (
     DatasetView,
     EmergencyView,
     GrantView,
+    NextActionView,
     PendingView,
     RecordView,
-    TurnView,
 )
 from node.replica.ports import StoreReader
 from node.storage.leveldb import StateView
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 CursorQuery = Annotated[str | None, Query(max_length=600, description="`next` of the page before")]
 PAGE_ROWS_MAX = 2_000
@@ -44,7 +53,7 @@ ConsistentQuery = Annotated[
 
 
 @contextmanager
-def snapshot_of(service: Service) -> Iterator[StateView]:
+def snapshot_of(service: Department) -> Iterator[StateView]:
     """Open a snapshot of the state."""
     snapshot = service.node.store.snapshot()
     try:
@@ -53,7 +62,7 @@ def snapshot_of(service: Service) -> Iterator[StateView]:
         snapshot.close()
 
 
-def check_reaches(service: Service, view: StateView, place: int) -> None:
+def check_reaches(service: Department, view: StateView, place: int) -> None:
     """Raise Problem if this node still lacks older blocks, and these may hold what is wanted.
 
     place: the leaf that is wanted, or the size of a tree.
@@ -104,7 +113,7 @@ def make_cursor(key: bytes) -> str:
 
 
 def page(
-    service: Service,
+    service: Department,
     view: StateView,
     prefix: bytes,
     cursor: str | None,
@@ -199,13 +208,15 @@ def grant_view(view: StateView, value: Grant, *, time_ms: int) -> GrantView:
     )
 
 
-def _act_view(act: Act) -> ActView:
+def _act_view(act: GrantEvent) -> ActView:
     return ActView(
         height=act.height, time_ms=act.time_ms, department=act.department, actor=act.actor
     )
 
 
-def _pending_view(view: StateView, value: Grant, pending: Pending, *, time_ms: int) -> PendingView:
+def _pending_view(
+    view: StateView, value: Grant, pending: PendingVersion, *, time_ms: int
+) -> PendingView:
     due = due_ms(view, pending)
     return PendingView(
         version=pending.version,
@@ -221,12 +232,12 @@ def _pending_view(view: StateView, value: Grant, pending: Pending, *, time_ms: i
     )
 
 
-def _turn_view(view: StateView, value: Grant, *, time_ms: int) -> TurnView | None:
+def _turn_view(view: StateView, value: Grant, *, time_ms: int) -> NextActionView | None:
     found = turn(view, value, time_ms=time_ms)
     if found is None:
         return None
     late = found.due_ms is not None and time_ms >= found.due_ms
-    return TurnView(
+    return NextActionView(
         departments=list(found.departments), action=found.action, due_ms=found.due_ms, overdue=late
     )
 

@@ -13,7 +13,7 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from node.http.admission import connection_limit
 from node.http.app import make_app
 from node.system.listener import ConnectionSlot, Listener
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 TLS_TIMEOUT_S = 10.0
 """Timeout of a TLS handshake, and of a TLS shutdown."""
@@ -42,7 +42,7 @@ class AppServer:
 
     def __init__(
         self,
-        service: Service,
+        service: Department,
         bound_socket: socket.socket,
         *,
         tls: Callable[[], ssl.SSLContext | None] = lambda: None,

@@ -10,7 +10,7 @@ from fastapi import Depends, Header, Query
 from pydantic import BaseModel
 from starlette.concurrency import run_in_threadpool
 
-from contracts.admin_events import NodeAct
+from contracts.admin_events import AdminEvent
 from contracts.emergencies import EmergencyReview
 from contracts.grants import GrantDecision
 from contracts.refusals import REFUSALS
@@ -18,14 +18,14 @@ from contracts.registry import CONTRACTS
 from ledger.codec import Format, text_fault
 from ledger.errors import Malformed
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
-from node.credentials.record_signer import Draft, KeyReused
+from node.credentials.record_signer import KeyReused, UnsignedRecord
 from node.credentials.tokens import Token, holder
 from node.errors import Unavailable
 from node.http.problems import Problem
-from node.http.schemas.sharing import Verdict, Written
+from node.http.schemas.sharing import DryRunResult, WriteResult
 from node.replica import ports
-from node.runtime.node import Unknown, Wait
-from node.tasks.department import Service
+from node.runtime.node import OutcomeUnknown, Wait
+from node.tasks.department import Department
 
 WaitQuery = Annotated[
     Literal["certified", "committed"],
@@ -74,19 +74,19 @@ try with the same key, or None, and repeats its content."""
 
 
 async def write(
-    service: Service,
+    service: Department,
     token: Token,
     options: WriteOptions,
     *,
     kind: str,
     body: Format | Completing,
     document: bytes | None = None,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Write a record of this kind to the ledger. Raises Problem."""
 
-    def draft() -> Draft:
+    def draft() -> UnsignedRecord:
         said = body if isinstance(body, Format) else body(_first(service, token, options, kind))
-        return Draft(kind=kind, body=said, actor=token.name, document=document)
+        return UnsignedRecord(kind=kind, body=said, actor=token.name, document=document)
 
     try:
         return await _build_and_submit(service, draft(), options)
@@ -99,7 +99,7 @@ async def write(
     return await _build_and_submit(service, draft(), options)
 
 
-def _first(service: Service, token: Token, options: WriteOptions, kind: str) -> Format | None:
+def _first(service: Department, token: Token, options: WriteOptions, kind: str) -> Format | None:
     """Return the body of the first try with this key, if it was of this kind."""
     if options.dry_run or options.key is None:
         return None
@@ -123,7 +123,7 @@ ReasonQuery = Annotated[
 
 
 async def record_look(
-    service: Service,
+    service: Department,
     token: Token,
     reason: str,
     *,
@@ -133,7 +133,7 @@ async def record_look(
 ) -> None:
     """Return once the ledger has certified the record of a look, before anything is shown.
 
-    act: as in `contracts.admin_events.NodeAct`. about: id of the grant or exchange, None for
+    act: as in `contracts.admin_events.AdminEvent`. about: id of the grant or exchange, None for
     several. secret: values, in lists and dicts. If the reason repeats one, the ledger gets no
     reason. An error instead would let people test values without a record. Raises Problem if the
     ledger does not certify the record in time.
@@ -143,7 +143,7 @@ async def record_look(
         raise Problem("invalid-request", f"reason: {fault}")
     if await run_in_threadpool(_repeats, reason, secret):
         reason = ""
-    body = NodeAct(act, () if about is None else (about.hex(),), reason)
+    body = AdminEvent(act, () if about is None else (about.hex(),), reason)
     options = WriteOptions(wait="certified", dry_run=False, key=None)
     try:
         await write(service, token, options, kind="node.act", body=body)
@@ -189,8 +189,8 @@ def _even(text: str) -> str:
 
 
 async def _build_and_submit(
-    service: Service, draft: Draft, options: WriteOptions
-) -> Written | Verdict:
+    service: Department, draft: UnsignedRecord, options: WriteOptions
+) -> WriteResult | DryRunResult:
     key = None if options.dry_run else options.key
     idempotency = None if key is None else (draft.actor, key)
     try:
@@ -203,8 +203,8 @@ async def _build_and_submit(
 
 
 async def take_record(
-    service: Service, raw: bytes, token: Token, *, wait: Wait, dry_run: bool
-) -> Written | Verdict:
+    service: Department, raw: bytes, token: Token, *, wait: Wait, dry_run: bool
+) -> WriteResult | DryRunResult:
     """Submit a record that this department has signed itself. Raises Problem.
 
     Any node takes other departments' ballots and changes of keys: a department's host must not be
@@ -224,13 +224,13 @@ async def take_record(
 
 
 async def submit(
-    service: Service,
+    service: Department,
     record: Record,
     sender: str,
     *,
     wait: Wait,
     dry_run: bool,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Submit a signed record and wait for it. Raises Problem.
 
     sender: the token that submits it.
@@ -250,19 +250,19 @@ async def submit(
         return await _submit(service, record, sender, wait=wait)
 
 
-async def _submit(service: Service, record: Record, sender: str, *, wait: Wait) -> Written:
+async def _submit(service: Department, record: Record, sender: str, *, wait: Wait) -> WriteResult:
     timeout_s = service.node.config.http.wait_timeout_ms / 1000
     [outcome] = await service.node.submit_all(
         [record], wait=wait, timeout_s=timeout_s, sender=holder(service.author.department, sender)
     )
     if isinstance(outcome, ports.Accepted):
-        return Written(
+        return WriteResult(
             record_id=record.record_id.hex(),
             height=outcome.height,
             leaf_index=outcome.leaf_index,
             certified=service.node.events.certified_height >= outcome.height,
         )
-    if isinstance(outcome, Unknown):
+    if isinstance(outcome, OutcomeUnknown):
         raise Problem(
             "unknown-outcome",
             f"record {record.record_id.hex()} is on its way",
@@ -277,7 +277,7 @@ STOPPING = ("grant.revoke", "grant.suspend", "emergency.review")
 
 
 @asynccontextmanager
-async def stopping(service: Service, grant_id: bytes, record: Record) -> AsyncIterator[None]:
+async def stopping(service: Department, grant_id: bytes, record: Record) -> AsyncIterator[None]:
     """Release nothing under a grant while this node submits `record` (promise P2).
 
     The record ends or suspends the grant. Afterwards the ledger itself forbids releases. If the
@@ -310,12 +310,12 @@ def ended_by(kind: str, body: Format) -> bytes | None:
     return None
 
 
-def would_be(service: Service, record: Record) -> Verdict:
+def would_be(service: Department, record: Record) -> DryRunResult:
     """Check whether the next block would accept the record."""
     refusal = service.node.replica.would_refuse(record)
     if refusal is None:
-        return Verdict(allowed=True)
-    return Verdict(
+        return DryRunResult(allowed=True)
+    return DryRunResult(
         allowed=False,
         code=refusal.code,
         detail=refusal.detail,

@@ -34,10 +34,10 @@ replica can bear the loss of any message. RPCs that do not fit are refused.
 | call an address whose key may be unknown        | `one_shot`   |
 """
 
-from node.peers.dialer import Missing
+from node.peers.dialer import DialFailure
 from node.peers.events import Peer
 from node.peers.frames import PeerLimits
 from node.peers.network import PeerNetwork
 from node.peers.rpc import PeerUnavailable, RpcError
 
-__all__ = ["Missing", "Peer", "PeerLimits", "PeerNetwork", "PeerUnavailable", "RpcError"]
+__all__ = ["DialFailure", "Peer", "PeerLimits", "PeerNetwork", "PeerUnavailable", "RpcError"]

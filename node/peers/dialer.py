@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 import aiohappyeyeballs
 
 from node.config import check_address
-from node.errors import Text
+from node.errors import LocalizedText
 
 Address = tuple[int, Any]
 """A socket family, and the address in its form."""
@@ -42,7 +42,7 @@ KNOWN_S = 1.0
 """Longest wait for a name if its peer has answered at one of its addresses before."""
 
 
-class Names:
+class Resolver:
     """Name lookups for one event loop. getaddrinfo: `socket.getaddrinfo`."""
 
     def __init__(self, getaddrinfo: Callable[..., Any] = socket.getaddrinfo) -> None:
@@ -110,7 +110,7 @@ class Names:
         return [(family, address) for family, _, _, _, address in found]
 
 
-class Route:
+class Dialer:
     """The route to one peer, and its last good and bad address.
 
     address: host:port, as the ledger or the configuration names it; it may be set anew. told: as
@@ -125,7 +125,7 @@ class Route:
         self._good: Address | None = None
         self._bad: Address | None = None
 
-    async def connect(self, names: Names, *, timeout_s: float) -> tuple[Address, socket.socket]:
+    async def connect(self, names: Resolver, *, timeout_s: float) -> tuple[Address, socket.socket]:
         """Connect to the first address that accepts. Returns the address and the socket.
 
         timeout_s: for all attempts; lookups have their own. Raises OSError, UnicodeError,
@@ -199,7 +199,7 @@ async def _connect_first(addresses: Sequence[Address]) -> tuple[Address, socket.
 # Reasons why a peer cannot be reached, with remedies.
 
 
-class Missing(NamedTuple):
+class DialFailure(NamedTuple):
     """Why a peer is missing.
 
     why: continues "cannot be reached: ". remedy: whole sentences.
@@ -209,27 +209,27 @@ class Missing(NamedTuple):
     remedy: str
 
 
-OTHER_KEY = Missing(
-    Text("who answers there has another key than the ledger names"),
-    Text("Is the address still that node's, and does it run with its own keys?"),
+OTHER_KEY = DialFailure(
+    LocalizedText("who answers there has another key than the ledger names"),
+    LocalizedText("Is the address still that node's, and does it run with its own keys?"),
 )
 
 
-def why_missing(error: Exception) -> Missing:
+def why_missing(error: Exception) -> DialFailure:
     """Explain the error that a dial raised."""
     match error:
         case socket.gaierror():
-            return Missing(
-                Text("its name is not found (%(error)s)", error=error.strerror),
-                Text(
+            return DialFailure(
+                LocalizedText("its name is not found (%(error)s)", error=error.strerror),
+                LocalizedText(
                     "Is the name right, and do this machine's name servers answer? [peers] in the "
                     "node's configuration can give another address."
                 ),
             )
         case TimeoutError():
-            return Missing(
-                Text("nothing answers there"),
-                Text(
+            return DialFailure(
+                LocalizedText("nothing answers there"),
+                LocalizedText(
                     "Is that machine up, is the address still right, and do all firewalls between "
                     "let TCP through? [peers] in the node's configuration can give another address."
                 ),
@@ -237,20 +237,20 @@ def why_missing(error: Exception) -> Missing:
         case ssl.SSLError():
             return OTHER_KEY
         case ConnectionRefusedError() if error.errno is not None:
-            return Missing(
-                Text("nobody listens there"),
-                Text(
+            return DialFailure(
+                LocalizedText("nobody listens there"),
+                LocalizedText(
                     "Does that node run, and on this port? Its department's operator sees its log."
                 ),
             )
         case OSError() if error.strerror or type(error) is OSError:
             # A plain OSError without `strerror` lists the different errors of several addresses.
-            remedy = Text("See to this machine's network and its routes.")
-            return Missing(error.strerror or str(error), remedy)
+            remedy = LocalizedText("See to this machine's network and its routes.")
+            return DialFailure(error.strerror or str(error), remedy)
     ended = isinstance(error, EOFError) or not str(error)
-    return Missing(
-        Text("the connection ended at once") if ended else str(error),
-        Text(
+    return DialFailure(
+        LocalizedText("the connection ended at once") if ended else str(error),
+        LocalizedText(
             "If this node still has to be admitted, that comes first. If not, see `peer problem` "
             "in the logs of both nodes, and docs/reference/errors.md under Peers."
         ),

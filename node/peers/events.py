@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from node.peers.dialer import Missing
+from node.peers.dialer import DialFailure
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,5 +32,5 @@ class PeerEvents:
     on_message: Callable[[bytes, bytes], None]
     on_connected: Callable[[bytes, int], None]
     on_problem: Callable[[str, str, bytes], None]
-    on_missing: Callable[[Peer, Missing], None]
+    on_missing: Callable[[Peer, DialFailure], None]
     on_time: Callable[[bytes, int, int], None]

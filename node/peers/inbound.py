@@ -30,7 +30,7 @@ from node.peers.frames import (
 )
 from node.peers.handshake import LocalNode
 from node.peers.read_scheduler import ReadScheduler
-from node.peers.receiver import DirectReader, Heard
+from node.peers.receiver import DirectReader, FrameReceiver
 from node.peers.rpc import (
     BURST_S,
     RpcHandler,
@@ -233,7 +233,7 @@ class InboundServer:
         """
         assert isinstance(reader, DirectReader)
         clock = asyncio.get_running_loop().time
-        heard = Heard(
+        heard = FrameReceiver(
             sender,
             writer,
             limits=self._limits,

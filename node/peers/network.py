@@ -8,7 +8,7 @@ from typing import Any
 from consensus.messages import PROTOCOL_VERSION
 from ledger.errors import Malformed
 from node.config import check_address
-from node.peers.dialer import Missing, Names
+from node.peers.dialer import DialFailure, Resolver
 from node.peers.events import Peer, PeerEvents
 from node.peers.frames import (
     FRAME_BYTES_MAX,
@@ -55,7 +55,7 @@ class PeerNetwork:
         on_message: Callable[[bytes, bytes], None],
         on_connected: Callable[[bytes, int], None],
         on_problem: Callable[[str, str, bytes], None],
-        on_missing: Callable[[Peer, Missing], None] = lambda _, __: None,
+        on_missing: Callable[[Peer, DialFailure], None] = lambda _, __: None,
         on_time: Callable[[bytes, int, int], None] = lambda _, __, ___: None,
         now_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         handlers: Mapping[str, RpcHandler],
@@ -88,7 +88,7 @@ class PeerNetwork:
         self._limits = limits or PeerLimits()
         self._handlers = handlers
         self._connections = {peer.node_id: PeerConnection(peer, self._limits) for peer in peers}
-        self._names = Names()
+        self._names = Resolver()
         events = PeerEvents(on_message, on_connected, on_problem, on_missing, on_time)
         reading = ReadScheduler()
         self._inbound = InboundServer(

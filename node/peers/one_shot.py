@@ -9,7 +9,7 @@ import ssl
 
 from ledger.errors import Malformed
 from node.errors import ConfigInvalid
-from node.peers.dialer import Names, Route
+from node.peers.dialer import Dialer, Resolver
 from node.peers.frames import (
     FRAME_BYTES_MAX,
     HELLO,
@@ -35,7 +35,7 @@ async def ask_stranger(
     tls_seed: bytes,
     hello: Hello,
     limits: PeerLimits,
-    names: Names,
+    names: Resolver,
     timeout_s: float,
     tls_key: bytes | None = None,
 ) -> bytes:
@@ -49,7 +49,7 @@ async def ask_stranger(
         context.verify_mode = ssl.CERT_NONE
     try:
         async with asyncio.timeout(timeout_s):
-            _, sock = await Route(address).connect(names, timeout_s=timeout_s)
+            _, sock = await Dialer(address).connect(names, timeout_s=timeout_s)
             reader, writer = await start_tls(sock, context, ReadScheduler(), limits)
             try:
                 writer.write(frame_of(FrameType.HELLO, hello))

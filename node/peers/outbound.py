@@ -6,7 +6,7 @@ import random
 import ssl
 
 from ledger.errors import Malformed
-from node.peers.dialer import Names, why_missing
+from node.peers.dialer import Resolver, why_missing
 from node.peers.events import PeerEvents
 from node.peers.frames import (
     GOODBYE,
@@ -42,7 +42,7 @@ class OutboundConnector:
         *,
         limits: PeerLimits,
         events: PeerEvents,
-        names: Names,
+        names: Resolver,
         reading: ReadScheduler,
     ) -> None:
         self._local = local

@@ -1,7 +1,8 @@
 """Messages of a peer, handed on as their bytes come, without a task that waits for each.
 
-A connection begins as a stream, for both hellos. From then on all bytes go straight to `Heard`. The
-connection's task only reads earlier bytes, notices the end, and limits the silence.
+A connection begins as a stream, for both hellos. From then on all bytes go straight to
+`FrameReceiver`. The connection's task only reads earlier bytes, notices the end, and limits the
+silence.
 
 A peer may send more than this node can process. So the node processes at most FRAMES_AT_ONCE
 messages of a connection in one turn of the event loop, and none after HEARD_S. If a peer's messages
@@ -28,12 +29,12 @@ It is short: something else may have caused the delay, and the peer may be the l
 
 
 class DirectReader(asyncio.StreamReader):
-    """A stream whose bytes may go to a `Heard` instead. `read` raises the errors of that."""
+    """A stream whose bytes may go to a `FrameReceiver` instead. `read` raises the errors of that."""
 
-    _heard: "Heard | None" = None
+    _heard: "FrameReceiver | None" = None
     _is_paused = False
 
-    def hand_to(self, heard: "Heard | None") -> None:
+    def hand_to(self, heard: "FrameReceiver | None") -> None:
         """Give all bytes to `heard` from now on. None: let them wait for `read` again.
 
         Bytes that wait already must be read before more can come.
@@ -81,7 +82,7 @@ class DirectReader(asyncio.StreamReader):
             transport.resume_reading()
 
 
-class Heard:
+class FrameReceiver:
     """The messages of a peer on one connection.
 
     due_s: the loop's time from which the peer has been silent for too long; None: no limit. It is

@@ -10,7 +10,7 @@ import asyncio
 import ssl
 from collections import OrderedDict, defaultdict, deque
 
-from node.peers.dialer import Route
+from node.peers.dialer import Dialer
 from node.peers.events import Peer
 from node.peers.frames import FULL_BYTES, PeerLimits
 from node.peers.rpc import RpcClient
@@ -98,7 +98,7 @@ class PeerConnection:
         self.writer: asyncio.StreamWriter | None = None
         self.rpc: RpcClient | None = None
         self.rpc_lock = asyncio.Lock()
-        self.route = Route(peer.address, peer.node_id)
+        self.route = Dialer(peer.address, peer.node_id)
         self.context: ssl.SSLContext | None = None
         self.last_problem = ("", "")
         self.version = 0

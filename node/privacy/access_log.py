@@ -40,10 +40,10 @@ from ledger.vrf import VrfKey
 from node.errors import Unavailable
 from node.exchange.openings import people_named
 from node.exchange.subject_tags import TagKeys
-from node.exchange.vault import Provided, Requested, Vault
+from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault
 from node.peers.rpc import Part, RpcError
-from node.privacy.id_token import Looks, SignedIn, SignInRefused, signed_in
-from node.privacy.usage_index import Indexing
+from node.privacy.id_token import LookupRateLimiter, SignInRefused, VerifiedSubject, signed_in
+from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import Column, Row, Source, SourceUnavailable
 from node.system.threads import in_thread
@@ -77,7 +77,7 @@ PART_CHARACTERS = 48 * 1024
 tells everybody the answer's size. So most people's answers have the step of 50,000 bytes."""
 
 
-class ToldWanted(Format, frozen=True):
+class UseDetailsRequest(Format, frozen=True):
     """Body of the RPC `told-uses`. portal: the department that asks. sign_in: the ID token."""
 
     portal: Identifier
@@ -85,7 +85,7 @@ class ToldWanted(Format, frozen=True):
     exchange_ids: Annotated[tuple[Hash, ...], Meta(max_length=TOLD_MAX)]
 
 
-class Told(Format, frozen=True):
+class UseDetails(Format, frozen=True):
     """A consumer's statement about an exchange that it asked for.
 
     by_official: whether an official acted, not a program by itself. failed: whether it got nothing.
@@ -96,9 +96,11 @@ class Told(Format, frozen=True):
     failed: bool
 
 
-TOLD_WANTED: Decoder[ToldWanted] = Decoder(ToldWanted, what="question", bytes_max=64 * 1024)
-TOLD_ANSWER: Decoder[tuple[Told | None, ...]] = Decoder(
-    tuple[Told | None, ...], what="answer", bytes_max=TOLD_BYTES_MAX
+TOLD_WANTED: Decoder[UseDetailsRequest] = Decoder(
+    UseDetailsRequest, what="question", bytes_max=64 * 1024
+)
+TOLD_ANSWER: Decoder[tuple[UseDetails | None, ...]] = Decoder(
+    tuple[UseDetails | None, ...], what="answer", bytes_max=TOLD_BYTES_MAX
 )
 SHOWN_BYTES_MAX = 64 * 1024 * 1024
 """Limit of the list that a department shows, in bytes."""
@@ -106,19 +108,21 @@ SHOWN_BYTES_MAX = 64 * 1024 * 1024
 SHOWN: Decoder[ShownUses] = Decoder(ShownUses, what="uses", bytes_max=SHOWN_BYTES_MAX)
 
 
-class Showing:
+class AccessLogService:
     """The answers of one department to people.
 
     looks: through its own portal. proofs: its portal makes one at a time.
     """
 
-    def __init__(self, *, node: Node, vault: Vault, indexing: Indexing, tag_keys: TagKeys) -> None:
+    def __init__(
+        self, *, node: Node, vault: Vault, indexing: UsageIndexer, tag_keys: TagKeys
+    ) -> None:
         self._node = node
         self._vault = vault
         self._indexing = indexing
         self._tag_keys = tag_keys
-        self._asked, self._told = Looks(), Looks()
-        self.looks = Looks()
+        self._asked, self._told = LookupRateLimiter(), LookupRateLimiter()
+        self.looks = LookupRateLimiter()
         self.proofs = CapacityLimiter(1)
 
     def source(self, asked: ExchangeRequest, named: frozenset[str] | None) -> Source:
@@ -145,7 +149,7 @@ class Showing:
         people = frozenset(person.identifiers)
         yield encode(tuple(await in_thread(self.told, wanted.exchange_ids, people)))
 
-    def _person(self, token: str, portal: str, looks: Looks) -> SignedIn:
+    def _person(self, token: str, portal: str, looks: LookupRateLimiter) -> VerifiedSubject:
         now_ms = self._node.clock.now_ms()
         person = signed_in(self._node.view(), token, portal=portal, now_ms=now_ms)
         wait_ms = looks.take(person.by, now_ms)
@@ -154,7 +158,9 @@ class Showing:
             raise SignInRefused("looked-too-often", f"this person may look again in {minutes} min")
         return person
 
-    def told(self, exchange_ids: Sequence[bytes], people: frozenset[str]) -> list[Told | None]:
+    def told(
+        self, exchange_ids: Sequence[bytes], people: frozenset[str]
+    ) -> list[UseDetails | None]:
         """Say what this department knows of its requests about a person. Blocks.
 
         Exchange ids are public. So of a request about others, or under a grant that is deferred
@@ -162,17 +168,19 @@ class Showing:
         because a leader may date blocks too late.
         """
         view, now_ms = self._node.view(), self._node.clock.now_ms()
-        told: list[Told | None] = []
+        told: list[UseDetails | None] = []
         for exchange_id in exchange_ids:
             entry = self._vault.get(exchange_id)
             told.append(None)
-            if not isinstance(entry, Requested):
+            if not isinstance(entry, ConsumerEntry):
                 continue
             known = grant(view, entry.grant_id)
             if known is None or not disclosed(known, now_ms):
                 continue
             if people & people_named(view, entry):
-                told[-1] = Told(entry.case, entry.actor != entry.app, entry.failed is not None)
+                told[-1] = UseDetails(
+                    entry.case, entry.actor != entry.app, entry.failed is not None
+                )
         return told
 
     def shown(self, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop) -> ShownUses:
@@ -222,7 +230,7 @@ class Showing:
         except Malformed:
             return (), False
         entry = self._vault.get(receipt.exchange_id)
-        if not isinstance(entry, Provided):
+        if not isinstance(entry, ProviderEntry):
             return (), False
         return entry.fields, bool(people_named(self._node.view(), entry))
 
@@ -231,7 +239,7 @@ class _ShownSource(Source):
     """The source of one answer. Its rows are parts of it, in order."""
 
     def __init__(
-        self, showing: Showing, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop
+        self, showing: AccessLogService, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop
     ) -> None:
         self.name = PEOPLES_USES
         self._showing = showing

@@ -47,7 +47,7 @@ class SignInRefused(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class SignedIn:
+class VerifiedSubject:
     """A person who has signed in.
 
     names: stand for her at her issuer, today's first. identifiers: of the person whose uses she may
@@ -66,7 +66,7 @@ class SignedIn:
         return self.names[0]
 
 
-def signed_in(view: View, token: str, *, portal: str, now_ms: int) -> SignedIn:
+def signed_in(view: View, token: str, *, portal: str, now_ms: int) -> VerifiedSubject:
     """Return the person of an ID token. portal: the department that asks. Raises SignInRefused."""
     issuer, claims = _opened(view, token)
     client_id = next((each.client_id for each in issuer.portals if each.department == portal), None)
@@ -89,14 +89,14 @@ def signed_in(view: View, token: str, *, portal: str, now_ms: int) -> SignedIn:
     names = tuple(f"{issuer.url} {each}" for each in own)
     represented = issuer.represented_claim and claim(claims, issuer.represented_claim)
     if not represented:
-        return SignedIn(names, own, None, ends_ms)
+        return VerifiedSubject(names, own, None, ends_ms)
     until_ms = _moment(claims, issuer.represented_until_claim)
     if until_ms <= now_ms:
         raise SignInRefused("representation-ended", "the right to represent this person has ended")
     identifiers = _identifiers(represented)
     if not identifiers:
         raise _refused(f"its {issuer.represented_claim} names nobody")
-    return SignedIn(names, identifiers, until_ms, min(ends_ms, until_ms))
+    return VerifiedSubject(names, identifiers, until_ms, min(ends_ms, until_ms))
 
 
 def claim(claims: Mapping[str, Any], path: str) -> Any:
@@ -178,7 +178,7 @@ PEOPLE_MAX = 50_000
 """Limit of the people whose looks a node remembers, about 200 bytes each."""
 
 
-class Looks:
+class LookupRateLimiter:
     """The number of looks by each person, from the first one on."""
 
     def __init__(self) -> None:

@@ -29,13 +29,13 @@ from contracts.inquiries import QuestionState, question
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.types import Hash, Identifier, Natural, NodeId
-from node.credentials.record_signer import Author
+from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable
 from node.exchange.batcher import DISK_UNAVAILABLE
 from node.exchange.vault import Vault
 from node.peers.rpc import Part, PeerUnavailable, RpcError, method_at, whole
-from node.privacy.access_log import Showing
-from node.privacy.id_token import Looks, SignedIn, SignInRefused, signed_in
+from node.privacy.access_log import AccessLogService
+from node.privacy.id_token import LookupRateLimiter, SignInRefused, VerifiedSubject, signed_in
 from node.runtime.node import Node
 from node.system.threads import in_thread
 
@@ -89,7 +89,7 @@ class PersonsQuestion(Format, frozen=True):
     blinding: Hash
 
 
-class AskWanted(Format, frozen=True):
+class InquiryRequest(Format, frozen=True):
     """Body of the RPC `persons-question`. portal: who passes it on. sign_in: the ID token."""
 
     portal: Identifier
@@ -97,7 +97,7 @@ class AskWanted(Format, frozen=True):
     question: PersonsQuestion
 
 
-class AnswersWanted(Format, frozen=True):
+class RepliesRequest(Format, frozen=True):
     """Body of the RPC `persons-answers`."""
 
     portal: Identifier
@@ -127,8 +127,8 @@ class HeldQuestion(Format, frozen=True):
 
 
 _HELD: Decoder[HeldQuestion] = Decoder(HeldQuestion, what="question", bytes_max=64 * 1024)
-_ASK: Decoder[AskWanted] = Decoder(AskWanted, what="question", bytes_max=64 * 1024)
-_WANTED: Decoder[AnswersWanted] = Decoder(AnswersWanted, what="question", bytes_max=64 * 1024)
+_ASK: Decoder[InquiryRequest] = Decoder(InquiryRequest, what="question", bytes_max=64 * 1024)
+_WANTED: Decoder[RepliesRequest] = Decoder(RepliesRequest, what="question", bytes_max=64 * 1024)
 _ANSWERS: Decoder[tuple[AskedQuestion, ...]] = Decoder(
     tuple[AskedQuestion, ...], what="answers", bytes_max=ANSWER_BYTES_MAX
 )
@@ -145,15 +145,17 @@ def commitment_in(text: str) -> bytes | None:
     return None if found is None else bytes.fromhex(found[1])
 
 
-class PersonsQuestions:
+class Inquiries:
     """Both sides of one department: its portal's questions, and those that people ask it."""
 
-    def __init__(self, *, node: Node, author: Author, vault: Vault, showing: Showing) -> None:
+    def __init__(
+        self, *, node: Node, author: RecordSigner, vault: Vault, showing: AccessLogService
+    ) -> None:
         self._node = node
         self._author = author
         self._vault = vault
         self._showing = showing
-        self._asked, self._answered = Looks(), Looks()
+        self._asked, self._answered = LookupRateLimiter(), LookupRateLimiter()
         self._answering = asyncio.Lock()
 
     # As the office that is asked.
@@ -248,7 +250,9 @@ class PersonsQuestions:
                 return each.asked
         return None
 
-    def _person(self, sender: bytes, portal: str, token: str, looks: Looks) -> SignedIn:
+    def _person(
+        self, sender: bytes, portal: str, token: str, looks: LookupRateLimiter
+    ) -> VerifiedSubject:
         """Return the person who signed in. Raises RpcError."""
         view, now_ms = self._node.view(), self._node.clock.now_ms()
         if not speaks_for(view, NodeId(sender), portal):
@@ -278,7 +282,7 @@ class PersonsQuestions:
 
         Raises RpcError, or PeerUnavailable if none of them takes it.
         """
-        body = encode(AskWanted(self._author.department, sign_in, question))
+        body = encode(InquiryRequest(self._author.department, sign_in, question))
         taken = await ask_nodes(self._node, office, ASK, body)
         if not taken:
             raise PeerUnavailable(f"no node of {office} can be reached")
@@ -286,7 +290,7 @@ class PersonsQuestions:
 
     async def answers(self, office: str, sign_in: str) -> Sequence[AskedQuestion]:
         """Return the person's questions to an office, the newest first. A silent one has none."""
-        body = encode(AnswersWanted(self._author.department, sign_in))
+        body = encode(RepliesRequest(self._author.department, sign_in))
         found: dict[bytes, AskedQuestion] = {}
         try:
             for each in await ask_nodes(self._node, office, ANSWERS, body):

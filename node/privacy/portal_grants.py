@@ -19,7 +19,7 @@ from contracts.state import View, dataset_key, held_list
 from contracts.vocabularies import ACCESS
 from ledger.codec import Format, encode
 from ledger.store_keys import LIST_ITEM, place_of, state_key
-from node.credentials.record_signer import Author, Draft
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import TIMEOUT_S
 from node.privacy.access_log import DESCRIPTION
 from node.replica import ports
@@ -47,7 +47,7 @@ log = structlog.get_logger("concordat.exchange")
 class Portals:
     """Publishes, requests and approves for one department all that portals need."""
 
-    def __init__(self, *, node: Node, author: Author) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner) -> None:
         self._node = node
         self._author = author
         self._told = ""
@@ -115,7 +115,9 @@ class Portals:
 
     async def _record(self, kind: str, body: Format, *, document: bytes | None = None) -> None:
         """Put a record on the ledger. Another node of the department may have been first."""
-        record = self._author.build(Draft(kind, body, "node", document=document)).to_bytes()
+        record = self._author.build(
+            UnsignedRecord(kind, body, "node", document=document)
+        ).to_bytes()
         outcome = await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
         said = "" if isinstance(outcome, ports.Accepted) else f"{kind}: {outcome}"
         if said and said != self._told:

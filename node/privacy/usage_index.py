@@ -54,10 +54,10 @@ from ledger.codec import Decoder, Format, encode
 from ledger.errors import LedgerError, Malformed
 from ledger.store_keys import Get, find_header, read_leaf
 from ledger.types import HASH_BYTES
-from node.credentials.record_signer import Author, Draft
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.errors import Unavailable
 from node.exchange.batcher import TIMEOUT_S
-from node.exchange.vault import Provided, Vault
+from node.exchange.vault import ProviderEntry, Vault
 from node.peers.rpc import OneQuestion, Part, PeerUnavailable, RpcError, method_at, whole
 from node.replica import ports
 from node.replica.ports import Alarm
@@ -116,10 +116,10 @@ _FAILURES = (RpcError, PeerUnavailable, Unavailable, LedgerError, NotCertified, 
 """Failures that need no trace in the log."""
 
 
-class Indexing:
+class UsageIndexer:
     """The indexes that one department makes: its own, and those that it counts again."""
 
-    def __init__(self, *, node: Node, author: Author, vault: Vault, folder: Path) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, folder: Path) -> None:
         self._node = node
         self._author = author
         self._vault = vault
@@ -441,7 +441,7 @@ class Indexing:
         until_ms: leave out grants that are deferred then.
         """
         entry = self._vault.get(exchange_id)
-        if not isinstance(entry, Provided):
+        if not isinstance(entry, ProviderEntry):
             return None
         known = grant(self._node.view(), entry.grant_id)
         if known is None or (until_ms is not None and not disclosed(known, until_ms)):
@@ -511,7 +511,7 @@ class Indexing:
 
         Raises Unavailable if the ledger does not take it.
         """
-        record = self._author.build(Draft(kind, body, "node")).to_bytes()
+        record = self._author.build(UnsignedRecord(kind, body, "node")).to_bytes()
         outcome = await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
         is_second = isinstance(outcome, ports.Rejected) and outcome.code in OVERTAKEN
         if not isinstance(outcome, ports.Accepted) and not is_second:

@@ -16,12 +16,12 @@ from contracts.state_machine import parse_tip
 from ledger import store_keys
 from ledger.genesis import GenesisFile
 from ledger.types import Height, NodeId
-from node.replica.block_sync import CatchingUp, Contradicted, ProvedBlock
+from node.replica.block_sync import BlockSync, Contradicted, ProvedBlock
 from node.replica.chain import Chain
 from node.replica.errors import LedgerDiverged
 from node.replica.execution import execute_proved
-from node.replica.mempool import Intake
-from node.replica.messages import BlocksWanted, CertifiedBlocks
+from node.replica.mempool import Mempool
+from node.replica.messages import BlocksRequest, CertifiedBlocks
 from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import Outside
 from node.replica.write_buffer import WriteBuffer
@@ -68,7 +68,7 @@ def _place(key: bytes) -> bytes:
     return store_keys.history_key(key) if key[0] in _BESIDE else key
 
 
-class History:
+class Backfill:
     """The way from genesis to the block with whose state this node joined.
 
     missing: number of blocks that are still to come. has_more: another turn would execute more
@@ -84,7 +84,7 @@ class History:
         buffer: WriteBuffer,
         outside: Outside,
         nonces: NonceFilter,
-        intake: Intake,
+        intake: Mempool,
         late_max: int,
     ) -> None:
         """Begin, or continue after a restart. chain: the node's own. Its store may be whole."""
@@ -102,7 +102,7 @@ class History:
         self._older = _Older(buffer)
         self._chain = Chain(genesis, self._older, nonces=nonces, late_max=late_max)
         self._older.size = self._chain.tip.tree_size
-        self._catching_up = CatchingUp(genesis.ledger_id, node_id, self._chain, outside.check)
+        self._catching_up = BlockSync(genesis.ledger_id, node_id, self._chain, outside.check)
 
     @property
     def missing(self) -> int:
@@ -122,14 +122,14 @@ class History:
                 self._buffer.delete(key)
             self._is_clean = not keys
 
-    def ask(self, members: Sequence[NodeId]) -> tuple[NodeId, BlocksWanted] | None:
+    def ask(self, members: Sequence[NodeId]) -> tuple[NodeId, BlocksRequest] | None:
         """Return the next member to ask and the question, or None if nothing is to be asked now."""
         return None if self._chain is None else self._catching_up.ask(members, None)
 
     def receive(
         self, sender: NodeId, message: CertifiedBlocks
     ) -> tuple[ProvedBlock, ...] | Contradicted:
-        """Take a member's answer as `CatchingUp.receive` does."""
+        """Take a member's answer as `BlockSync.receive` does."""
         return () if self._chain is None else self._catching_up.receive(sender, message)
 
     def execute(self, *, may: Callable[[], bool]) -> None:

@@ -44,8 +44,8 @@ from ledger.tree import (
 )
 from ledger.types import Height, LeafIndex, NodeId, TreeSize
 from node.replica.chain import Chain
-from node.replica.effect_queue import Reached
-from node.replica.messages import BlocksWanted, CertifiedBlocks, ServedBlock
+from node.replica.effect_queue import DurableProgress
+from node.replica.messages import BlocksRequest, CertifiedBlocks, ServedBlock
 from node.replica.ports import SignatureChecker, StoreReader
 
 # This node serves certified blocks to peers that are behind the Raft log: the snapshots of Raft §7.
@@ -88,7 +88,7 @@ class BlockServer:
         self._chain = chain
         self._send = send
         self._answers: dict[NodeId, int] = {}
-        self._late: dict[NodeId, BlocksWanted] = {}
+        self._late: dict[NodeId, BlocksRequest] = {}
         self._target: Certificate | None = None
         self._target_from = 0
         self._nodes: NodeReader | None = None
@@ -99,14 +99,14 @@ class BlockServer:
         """True if nobody has asked since the last tick."""
         return not self._answers and not self._late
 
-    def tick(self, durable: Reached) -> None:
+    def tick(self, durable: DurableProgress) -> None:
         """Count a tick. Answer the questions that were too many for the last one."""
         self._answers.clear()
         late, self._late = self._late, {}
         for peer, wanted in late.items():
             self.serve(peer, wanted, durable)
 
-    def serve(self, peer: NodeId, wanted: BlocksWanted, durable: Reached) -> None:
+    def serve(self, peer: NodeId, wanted: BlocksRequest, durable: DurableProgress) -> None:
         """Send a peer the next blocks; in the next tick if it asks too often."""
         if self._answers.get(peer, 0) >= ANSWERS_PER_TICK_MAX:
             self._late[peer] = wanted
@@ -114,7 +114,7 @@ class BlockServer:
             self._send(peer, answer)
 
     def answer(
-        self, peer: NodeId, wanted: BlocksWanted, durable: Reached
+        self, peer: NodeId, wanted: BlocksRequest, durable: DurableProgress
     ) -> CertifiedBlocks | None:
         """Return the next blocks for a peer. None: it is ahead of this node, or asks too often.
 
@@ -249,7 +249,7 @@ class _End:
     voters: VoterSets
 
 
-class CatchingUp:
+class BlockSync:
     """One node's way to the end of the ledger while the core reports that it is behind the log.
 
     wanted: the height to reach, 0 while nothing is wanted. waiting: proved blocks to execute in
@@ -364,7 +364,7 @@ class CatchingUp:
 
     def ask(
         self, members: Sequence[NodeId], leader: NodeId | None
-    ) -> tuple[NodeId, BlocksWanted] | None:
+    ) -> tuple[NodeId, BlocksRequest] | None:
         """Return the next member to ask and the question, or None if nothing is to be asked now."""
         if not self.wanted or self._asked is not None or self._waiting_bytes >= WAITING_BYTES_MAX:
             return None
@@ -379,7 +379,7 @@ class CatchingUp:
             return None
         self._asked = others[self._turn % len(others)]
         self._since_asked = 0
-        return self._asked, BlocksWanted(end.height, end.tree.size)
+        return self._asked, BlocksRequest(end.height, end.tree.size)
 
     def receive(
         self, sender: NodeId, message: CertifiedBlocks
@@ -418,10 +418,10 @@ class CatchingUp:
         self._waiting_bytes += sum(len(raw) for block in proved for raw in block.records)
         return proved
 
-    def next_question(self) -> BlocksWanted:
+    def next_question(self) -> BlocksRequest:
         """Return the question for anyone who has newer blocks."""
         end = self._proved_end()
-        return BlocksWanted(end.height, end.tree.size)
+        return BlocksRequest(end.height, end.tree.size)
 
     def _contradicted(self, start: _End, message: CertifiedBlocks) -> Contradicted | None:
         """Return a contradiction if the certificate is valid here but proves another branch."""
@@ -531,7 +531,7 @@ def _next(
 def _check_presence(blocks: Sequence[ProvedBlock]) -> None:
     """Check that proved blocks have their attachments. The tree proves the leaves alone.
 
-    Raises Malformed if one is missing. `CatchingUp.accepts` finds those that differ.
+    Raises Malformed if one is missing. `BlockSync.accepts` finds those that differ.
     """
     for block in blocks:
         for candidate in block.candidates:

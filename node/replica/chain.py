@@ -32,7 +32,7 @@ from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
 from ledger.state_tree import StateTree, changed_keys, late_pages
-from ledger.store_keys import Place, find_record, place_of
+from ledger.store_keys import RecordLocation, find_record, place_of
 from ledger.tree import RightEdge
 from ledger.types import Height, LeafIndex, TreeSize
 from node.replica.errors import StoreCorrupt, StoreTooNew
@@ -86,7 +86,7 @@ _path = itemgetter(0)
 """Return the path of a (path, page) pair. A path begins with its depth."""
 
 
-class WaitingPages:
+class DirtyPages:
     """Pages of the state tree over a write buffer, each as its last block left it.
 
     Invariant: the newest page at a path is in `_late`, else in `_leaving`, else in the buffer. The
@@ -228,7 +228,7 @@ class Chain:
         self._buffer = buffer
         self._nonces = nonces
         self._rules_known = rules_known
-        self._pages = WaitingPages(buffer, late_max=late_max)
+        self._pages = DirtyPages(buffer, late_max=late_max)
         self._state_tree = StateTree(self._pages.get)
         self._decoded: dict[bytes, Any] = {}
         self._known: dict[bytes, bytes | None] = {}
@@ -251,7 +251,7 @@ class Chain:
         stored = store_keys.nonce_key(key, nonce)
         return not self._nonces.is_new(stored) and self._buffer.get(stored) is not None
 
-    def find(self, record: Record) -> Place | None:
+    def find(self, record: Record) -> RecordLocation | None:
         """Return the place of a record as `place_of` does, but faster if the record is new."""
         nonce = store_keys.nonce_key(record.header.key, record.header.nonce)
         return None if self._nonces.is_new(nonce) else self.place_of(record.record_id)
@@ -268,7 +268,7 @@ class Chain:
         first = parse_leaf(self.leaf(LeafIndex(store_keys.read_number(place))))
         return first.header.valid_until_ms <= self.tip.time_ms
 
-    def place_of(self, record_id: bytes) -> Place | None:
+    def place_of(self, record_id: bytes) -> RecordLocation | None:
         """Return the place of a record, or None if it is not in the ledger."""
         return find_record(self._buffer.get, record_id)
 

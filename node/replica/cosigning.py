@@ -27,7 +27,7 @@ from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.types import Height, NodeId
 from node.replica.chain import Appended, Chain
-from node.replica.effect_queue import Reached
+from node.replica.effect_queue import DurableProgress
 from node.replica.evidence import EvidenceLog
 from node.replica.messages import COSIGNATURES_MAX, Cosignatures
 from node.replica.ports import Alarm, Outside, SignatureJob
@@ -138,7 +138,7 @@ Further ones are ignored. Otherwise a peer could keep this node reading.
 """
 
 
-class Cosigning:
+class Cosigner:
     """This node's signatures, those of others, and the certificates that they make.
 
     certificate: the newest one, durable or on its way there. certified_height: its height, 0 if
@@ -186,9 +186,9 @@ class Cosigning:
         self.has_missed = True
         self.signed_height = self._load()
 
-    def reached(self) -> Reached:
+    def reached(self) -> DurableProgress:
         """Return the progress that the next batch brings to the store."""
-        return Reached(self._chain.tip.height, self.signed_height, self.certificate)
+        return DurableProgress(self._chain.tip.height, self.signed_height, self.certificate)
 
     # Own signatures.
 

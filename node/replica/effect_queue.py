@@ -10,7 +10,7 @@ from ledger.types import Height
 from node.replica.ports import Batch, Certified, Effect, Executed, Persist
 
 
-class Reached(msgspec.Struct, frozen=True):
+class DurableProgress(msgspec.Struct, frozen=True):
     """The progress that a batch brings to the store.
 
     height: the last block. signed_height: the last one that this node signed. certificate: the
@@ -22,7 +22,7 @@ class Reached(msgspec.Struct, frozen=True):
     certificate: Certificate | None
 
 
-class Outgoing:
+class EffectQueue:
     """Effects for the shell, and the store's progress.
 
     durable: progress of the store. shown: the newest reported certificate; its block is durable.
@@ -40,7 +40,7 @@ class Outgoing:
         "shown",
     )
 
-    def __init__(self, reached: Reached) -> None:
+    def __init__(self, reached: DurableProgress) -> None:
         self.durable = reached
         self.shown = reached.certificate
         self._flying_to = reached
@@ -80,7 +80,7 @@ class Outgoing:
         self._assembled.append((certificate, waits, signed))
         self._tell()
 
-    def taken(self, batch: Batch, reached: Reached) -> None:
+    def taken(self, batch: Batch, reached: DurableProgress) -> None:
         """Hand out a batch to write. All effects that gathered wait for it."""
         self._flying, self._gathering = self._gathering, []
         self._flying_to = reached

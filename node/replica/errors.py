@@ -38,7 +38,7 @@ class StoreTooNew(NodeError):
         )
 
 
-class JoinedAstray(NodeError):
+class StateSyncDiverged(NodeError):
     """A certificate contradicts a node that joined by state and has yet to see the older blocks.
 
     A member has used a nonce again from before the last day. The node has signed nothing so far, so

@@ -18,11 +18,11 @@ from ledger.checkpoints import Certificate
 from ledger.errors import Malformed
 from ledger.types import Height, NodeId
 from node.replica import ports
-from node.replica.block_sync import CatchingUp, ProvedBlock
+from node.replica.block_sync import BlockSync, ProvedBlock
 from node.replica.chain import Appended, Chain
-from node.replica.cosigning import Cosigning
+from node.replica.cosigning import Cosigner
 from node.replica.errors import LedgerDiverged
-from node.replica.mempool import Intake
+from node.replica.mempool import Mempool
 from node.replica.write_buffer import WriteBuffer
 
 # Membership follows the executed blocks. A node that left is still served for a while.
@@ -41,7 +41,7 @@ class Membership:
 
     __slots__ = ("_chain", "_cosigning", "_left", "_node_id", "_refused", "_shown", "members")
 
-    def __init__(self, node_id: NodeId, chain: Chain, cosigning: Cosigning) -> None:
+    def __init__(self, node_id: NodeId, chain: Chain, cosigning: Cosigner) -> None:
         self._node_id = node_id
         self._chain = chain
         self._cosigning = cosigning
@@ -162,10 +162,10 @@ class Execution:
         *,
         chain: Chain,
         raft: Raft,
-        intake: Intake,
-        cosigning: Cosigning,
+        intake: Mempool,
+        cosigning: Cosigner,
         membership: Membership,
-        catching_up: CatchingUp,
+        catching_up: BlockSync,
         buffer: WriteBuffer,
         gathered_bytes_max: int,
         announce: Callable[[ports.Effect], None],
@@ -261,7 +261,7 @@ class Execution:
         return logged
 
     def execute(self, *, sign: bool) -> bool:
-        """Execute what is ready. Returns True if there was any. sign: as `Cosigning.executed`.
+        """Execute what is ready. Returns True if there was any. sign: as `Cosigner.executed`.
 
         Raises RulesUnknown at a block that needs later rules; it is not executed.
         """

@@ -24,12 +24,12 @@ import msgspec
 from consensus import Raft, Role
 from contracts.state_machine import Candidate, candidate
 from ledger.attachments import ITEMS_MAX
-from ledger.quotas import Shares
+from ledger.quotas import FairQuota
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from ledger.types import LeafIndex, NodeId
 from node.replica import ports
 from node.replica.chain import Appended, Chain
-from node.replica.effect_queue import Outgoing
+from node.replica.effect_queue import EffectQueue
 from node.replica.messages import FORWARD_RECORDS_MAX, Forward, ForwardRefused, PeerMessage
 from node.replica.ports import AttachmentJob, Job, Sender, SignatureJob
 from node.replica.settings import IntakeLimits, QueueLimits
@@ -48,7 +48,7 @@ from node.replica.settings import IntakeLimits, QueueLimits
 # The queue is dropped when the leader loses its role. The nodes that submitted those records still
 # have them.
 #
-# Both are limited in records and in bytes (`Room`). Beyond that a submission is refused, never
+# Both are limited in records and in bytes (`Capacity`). Beyond that a submission is refused, never
 # dropped.
 
 RESEND_GROWTH_MAX = 8
@@ -66,14 +66,14 @@ would keep each voter from answering for several times as long as any other entr
 """
 
 
-class Room:
-    """Room for records, limited in number and in bytes. Senders share it (`Shares`)."""
+class Capacity:
+    """Room for records, limited in number and in bytes. Senders share it (`FairQuota`)."""
 
     __slots__ = ("_bytes", "_held", "_records")
 
     def __init__(self, limits: QueueLimits) -> None:
-        self._records: Shares[Sender] = Shares(limits.records_max)
-        self._bytes: Shares[Sender] = Shares(limits.bytes_max)
+        self._records: FairQuota[Sender] = FairQuota(limits.records_max)
+        self._bytes: FairQuota[Sender] = FairQuota(limits.bytes_max)
         self._held: dict[bytes, tuple[Sender, int]] = {}
 
     def __len__(self) -> int:
@@ -133,7 +133,7 @@ class _Waiting:
     patience_ticks: int
 
 
-class Waiting:
+class PendingRecords:
     """This node's own submissions that are not executed yet, by record id.
 
     Invariants: nothing is overdue before `_look_tick`, and no record's validity ends before
@@ -246,7 +246,7 @@ class Queue:
     __slots__ = ("_proposed", "_queued", "room")
 
     def __init__(self, limits: QueueLimits) -> None:
-        self.room = Room(limits)
+        self.room = Capacity(limits)
         self._proposed: set[bytes] = set()
         self._queued: dict[Sender, deque[tuple[bytes, bytes]]] = {}
 
@@ -256,7 +256,7 @@ class Queue:
     def add(self, record_id: bytes, raw: bytes, sender: Sender, *, items: int = 0) -> bool:
         """Queue a record, unless it is under way. Returns False if its sender's share is full.
 
-        A record has room once, however many senders bring it. items: as `Room.take`.
+        A record has room once, however many senders bring it. items: as `Capacity.take`.
         """
         if record_id in self.room:
             return True
@@ -479,7 +479,7 @@ class Verification:
         self.forget(gone)
 
 
-class Intake:
+class Mempool:
     """Records under way at one node.
 
     out: takes the effects. Signature checks and forwarded records gather until `flush`.
@@ -492,7 +492,7 @@ class Intake:
         raft: Raft,
         chain: Chain,
         limits: IntakeLimits,
-        out: Outgoing,
+        out: EffectQueue,
         send: Callable[[NodeId, PeerMessage], None],
     ) -> None:
         self._node_id = node_id
@@ -503,10 +503,10 @@ class Intake:
         self._verification = Verification(
             records_max=limits.verified_records_max, bytes_max=limits.verified_bytes_max
         )
-        self._room = Room(limits.waiting)  # for what is in `_submitted` or `_waiting`
+        self._room = Capacity(limits.waiting)  # for what is in `_submitted` or `_waiting`
         self._submitted: dict[bytes, Record] = {}
-        self._waiting = Waiting(resend_ticks=limits.waiting.resend_ticks)
-        self._forwarded = Room(limits.queue)
+        self._waiting = PendingRecords(resend_ticks=limits.waiting.resend_ticks)
+        self._forwarded = Capacity(limits.queue)
         self._queue = Queue(limits.queue)
         self._to_forward: list[bytes] = []
         self._tick = 0

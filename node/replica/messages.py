@@ -58,14 +58,14 @@ class Cosignatures(Format, frozen=True, tag=102):
     ]
 
 
-class CertificateNews(Format, frozen=True, tag=103):
+class CertificateAnnouncement(Format, frozen=True, tag=103):
     """The newest certificate the sender knows (`ledger.checkpoints`)."""
 
     certificate: Annotated[bytes, Meta(max_length=64 * 1024)]
 
 
-class Remembered(Format, frozen=True, tag=104):
-    """The *receiver's* promises as the sender remembers them, in answer to `Ask`.
+class PromiseResponse(Format, frozen=True, tag=104):
+    """The *receiver's* promises as the sender remembers them, in answer to `PromiseRequest`.
 
     The receiver believes only its own signature and its own seals (`node.replica.rollback_guard`).
 
@@ -84,21 +84,21 @@ class Remembered(Format, frozen=True, tag=104):
     match_seal: Seal = b""
 
 
-class Ask(Format, frozen=True, tag=105):
+class PromiseRequest(Format, frozen=True, tag=105):
     """A starting node's question about its own promises. It takes part only after the answers."""
 
 
-class CertificateWanted(Format, frozen=True, tag=106):
+class CertificateRequest(Format, frozen=True, tag=106):
     """A request for the certificate of this height, or a later one.
 
-    `CertificateNews` answers it, or `Cosignatures` from a node that has only its own signature. For
-    about a second, the receiver then sends its signatures to the sender at once.
+    `CertificateAnnouncement` answers it, or `Cosignatures` from a node that has only its own
+    signature. For about a second, the receiver then sends its signatures to the sender at once.
     """
 
     height: Natural
 
 
-class BlocksWanted(Format, frozen=True, tag=107):
+class BlocksRequest(Format, frozen=True, tag=107):
     """A request for the blocks after `height`, proved by a certificate.
 
     tree_size: size of the sender's tree at `height`.
@@ -143,15 +143,21 @@ PeerMessage = (
     | Forward
     | ForwardRefused
     | Cosignatures
-    | CertificateNews
-    | Remembered
-    | Ask
-    | CertificateWanted
-    | BlocksWanted
+    | CertificateAnnouncement
+    | PromiseResponse
+    | PromiseRequest
+    | CertificateRequest
+    | BlocksRequest
     | CertifiedBlocks
 )
 
-_SINCE_VERSION_2 = (Remembered, Ask, CertificateWanted, BlocksWanted, CertifiedBlocks)
+_SINCE_VERSION_2 = (
+    PromiseResponse,
+    PromiseRequest,
+    CertificateRequest,
+    BlocksRequest,
+    CertifiedBlocks,
+)
 
 
 def is_known_to(message: PeerMessage, version: int) -> bool:
@@ -176,7 +182,7 @@ _MADE_STALE: dict[type, str] = {
         ),
         "vote request",
     ),
-    CertificateNews: "certificate",
+    CertificateAnnouncement: "certificate",
 }
 
 

@@ -30,7 +30,7 @@ its methods, then takes its effects with `effects()` and carries them out. Nothi
 
 `Settled`, `Executed` and `Certified` report only blocks that are durable on this node. Their
 signatures are durable at the signers, and here with the next batch
-(`node.replica.effect_queue.Outgoing`).
+(`node.replica.effect_queue.EffectQueue`).
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -12,16 +12,16 @@ from consensus.types import Tick
 from contracts import consortium
 from contracts.consortium import next_step
 from ledger import store_keys
-from ledger.blocks import Entry, Step, parse_entry
+from ledger.blocks import ConfigChange, Entry, parse_entry
 from ledger.checkpoints import signatures_needed
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import entry_hash, proposal_statement, term_statement
 from ledger.types import NodeId
 from node.replica.chain import Chain
-from node.replica.cosigning import UNCERTIFIED_BLOCKS_MAX, Cosigning
+from node.replica.cosigning import UNCERTIFIED_BLOCKS_MAX, Cosigner
 from node.replica.errors import StoreCorrupt
-from node.replica.mempool import Intake
+from node.replica.mempool import Mempool
 from node.replica.ports import Clock, Outside, StoreReader
 from node.replica.write_buffer import WriteBuffer
 
@@ -276,8 +276,8 @@ class Proposer:
         *,
         raft: Raft,
         chain: Chain,
-        intake: Intake,
-        cosigning: Cosigning,
+        intake: Mempool,
+        cosigning: Cosigner,
         clock: Clock,
         records_max: int,
         bytes_max: int,
@@ -299,7 +299,7 @@ class Proposer:
         self._last_time_ms = chain.tip.time_ms
         self._read_ms = clock.now_ms()
         self._leapt_term = -1
-        self._next_step: tuple[int, Step | None] = (-1, None)
+        self._next_step: tuple[int, ConfigChange | None] = (-1, None)
 
     def propose(self) -> bool:
         """Propose what is due. Returns True if there was something."""
@@ -380,7 +380,7 @@ class Proposer:
                 best = max(best or (0, node), (progress.match, node))
         return None if best is None else best[1]
 
-    def _due(self) -> Step | None:
+    def _due(self) -> ConfigChange | None:
         """Return the step into or out of a joint configuration that may be proposed now.
 
         Into it: once as many of the new set have signed a recent checkpoint, and answer now, as a
@@ -412,14 +412,14 @@ class Proposer:
             return True
         return progress.match > 0 and progress.is_active(Tick(2 * self._patience_ticks))
 
-    def _step_after_tip(self) -> Step | None:
+    def _step_after_tip(self) -> ConfigChange | None:
         """Return `next_step` as of the tip. It is computed once a block."""
         height = self._chain.tip.height
         if self._next_step[0] != height:
             self._next_step = (height, next_step(self._chain.view, self._chain.tip.voters))
         return self._next_step[1]
 
-    def _propose(self, step: Step | None, records: tuple[bytes, ...]) -> bool:
+    def _propose(self, step: ConfigChange | None, records: tuple[bytes, ...]) -> bool:
         self._last_time_ms = max(self._last_time_ms, self._clock.now_ms())
         data = encode(Entry(self._last_time_ms, step, records))
         outcome = self._raft.propose(data, changes_configuration=step is not None)

@@ -29,35 +29,35 @@ from ledger.genesis import GenesisFile
 from ledger.records import Record
 from ledger.types import Height, NodeId
 from node.replica import ports
-from node.replica.backfill import History
-from node.replica.block_sync import BlockServer, CatchingUp, Contradicted, ProvedBlock
+from node.replica.backfill import Backfill
+from node.replica.block_sync import BlockServer, BlockSync, Contradicted, ProvedBlock
 from node.replica.chain import Chain
-from node.replica.cosigning import Cosigning
-from node.replica.effect_queue import Outgoing
-from node.replica.errors import JoinedAstray
+from node.replica.cosigning import Cosigner
+from node.replica.effect_queue import EffectQueue
+from node.replica.errors import StateSyncDiverged
 from node.replica.evidence import of_consensus
 from node.replica.execution import Execution, Membership
-from node.replica.mempool import Intake
+from node.replica.mempool import Mempool
 from node.replica.messages import (
-    Ask,
-    BlocksWanted,
-    CertificateNews,
-    CertificateWanted,
+    BlocksRequest,
+    CertificateAnnouncement,
+    CertificateRequest,
     CertifiedBlocks,
     Cosignatures,
     Forward,
     ForwardRefused,
     PeerMessage,
-    Remembered,
+    PromiseRequest,
+    PromiseResponse,
     is_known_to,
 )
 from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import BarrierReady
 from node.replica.raft import KeptEntries, NodeProposals, Proposer, RaftLog
 from node.replica.rollback_guard import (
-    Asking,
-    PeerMemory,
-    Standing,
+    PeerPromises,
+    ReplicaStatus,
+    RollbackCheck,
     at_start,
     is_harmless,
     promises,
@@ -135,7 +135,7 @@ class Replica:
         check: ports.SignatureChecker,
         random_ticks: Callable[[int], int],
         settings: ReplicaSettings,
-        key_spent: Standing | None = None,
+        key_spent: ReplicaStatus | None = None,
         kept_nonces: bytearray | None = None,
     ) -> None:
         """Open the ledger in the store, or begin from genesis. Raises StoreCorrupt, LogBroken.
@@ -161,7 +161,7 @@ class Replica:
             entries_max=settings.log_entries_kept, bytes_max=settings.log_bytes_kept
         )
         self._proposals = NodeProposals(self._ledger_id, self.chain, self._log, self._outside)
-        self._cosigning = Cosigning(
+        self._cosigning = Cosigner(
             ledger_id=self._ledger_id,
             node_id=node_id,
             chain=self.chain,
@@ -171,8 +171,8 @@ class Replica:
         self._membership = Membership(node_id, self.chain, self._cosigning)
         self.raft = self._open_raft(random_ticks)
         self._block_server = BlockServer(store, self.chain, self._send)
-        self._catching_up = CatchingUp(self._ledger_id, node_id, self.chain, check)
-        self._out = Outgoing(self._cosigning.reached())
+        self._catching_up = BlockSync(self._ledger_id, node_id, self.chain, check)
+        self._out = EffectQueue(self._cosigning.reached())
         self._intake, self._leading, self._execution = self._parts()
         self._history = self._open_history(genesis)
         self._barriers = Barriers(reads_max=settings.consensus.reads_max)
@@ -184,15 +184,15 @@ class Replica:
         self._versions: dict[NodeId, int] = {}
         self._raft_write_in_flight = False
         self._held = self._turn_due = False
-        self._memory = PeerMemory(self._buffer, self._cosigning.newest_of)
+        self._memory = PeerPromises(self._buffer, self._cosigning.newest_of)
         self._cosigning.remember(self._memory.load(store))
         standing = at_start(self._buffer.get(store_keys.STANDING_MARK), key_spent)
         if not standing.is_final and setting(self.chain.view, "rules") > settings.rules_known:
-            standing = Standing.OUTDATED
-        self._asking = Asking(node_id, voters=self.chain.tip.voters, standing=standing)
+            standing = ReplicaStatus.OUTDATED
+        self._asking = RollbackCheck(node_id, voters=self.chain.tip.voters, standing=standing)
 
-    def _open_history(self, genesis: GenesisFile) -> History:
-        return History(
+    def _open_history(self, genesis: GenesisFile) -> Backfill:
+        return Backfill(
             genesis=genesis,
             node_id=self._node_id,
             chain=self.chain,
@@ -203,10 +203,10 @@ class Replica:
             late_max=self._settings.late_max,
         )
 
-    def _parts(self) -> tuple[Intake, Proposer, Execution]:
+    def _parts(self) -> tuple[Mempool, Proposer, Execution]:
         """Make the parts that work on chain and core: for records, as leader and for execution."""
         settings = self._settings
-        intake = Intake(
+        intake = Mempool(
             node_id=self._node_id,
             raft=self.raft,
             chain=self.chain,
@@ -244,8 +244,8 @@ class Replica:
     def tick(self) -> None:
         """Count a tick and do what is due."""
         for voter in self._asking.tick(self.chain.tip.voters):
-            self._send(voter, Ask())
-        if self._asking.standing is Standing.GOOD:
+            self._send(voter, PromiseRequest())
+        if self._asking.standing is ReplicaStatus.GOOD:
             self.raft.tick()
         self._leading.tick()
         self._intake.tick()
@@ -272,14 +272,14 @@ class Replica:
         it, and can wait for a tick.
         """
         match message:
-            case Ask():
+            case PromiseRequest():
                 self._send(sender, self._memory.told(sender))
                 return
-            case CertificateWanted():
+            case CertificateRequest():
                 self._at_once_until[sender] = self._ticks + AT_ONCE_TICKS
                 self._show_certificate(sender, Height(message.height))
                 return
-            case Remembered():
+            case PromiseResponse():
                 self._hear_remembered(sender, message)
             case _ if self._asking.is_final:
                 pass
@@ -294,14 +294,14 @@ class Replica:
                 self._cosigning.received(sender, message.checkpoints)
                 self._check_cosignatures()
                 return
-            case CertificateNews():
+            case CertificateAnnouncement():
                 height = self._cosigning.received_certificate(
                     sender, message.certificate, self.members
                 )
                 self._membership.shown(sender, height)
                 self._certified()
                 self._check_cosignatures()
-            case BlocksWanted():
+            case BlocksRequest():
                 self._block_server.serve(sender, message, self._out.durable)
             case CertifiedBlocks():
                 self._take_blocks(self._catching_up.receive(sender, message))
@@ -311,23 +311,23 @@ class Replica:
     def connected(self, peer: NodeId, version: int = messages.PROTOCOL_VERSION) -> None:
         """Send a newly connected peer what it may have missed.
 
-        version: the newest protocol version that both speak. A peer whose version lacks `Ask`
-        remembers no promises.
+        version: the newest protocol version that both speak. A peer whose version lacks
+        `PromiseRequest` remembers no promises.
         """
         self._versions[peer] = version
         self.raft.peer_version(peer, version)
-        if not is_known_to(Ask(), version):
+        if not is_known_to(PromiseRequest(), version):
             self._asking.answered(peer, (), self.raft, self.chain.tip.voters)
-        elif self.standing is Standing.ASKING:
-            self._send(peer, Ask())
+        elif self.standing is ReplicaStatus.ASKING:
+            self._send(peer, PromiseRequest())
         self.raft.reconnected(peer)
         if self._out.shown is not None:
-            self._send(peer, CertificateNews(self._out.shown.to_bytes()))
+            self._send(peer, CertificateAnnouncement(self._out.shown.to_bytes()))
         for part in self._cosigning.own_signatures(up_to=self._out.durable.signed_height):
             self._send(peer, part)
         change = self._cosigning.uncertified_change()
         if change is not None:
-            self._send(peer, CertificateWanted(change))
+            self._send(peer, CertificateRequest(change))
         if peer == self.raft.leader:
             self._intake.leader_changed()
         self._turn()
@@ -404,13 +404,13 @@ class Replica:
         self._leading.hand_over()
         self._turn()
 
-    def blocks_for(self, peer: NodeId, wanted: BlocksWanted) -> CertifiedBlocks | None:
+    def blocks_for(self, peer: NodeId, wanted: BlocksRequest) -> CertifiedBlocks | None:
         """Return the blocks that a member that is behind may get now, or None."""
         return self._block_server.answer(peer, wanted, self._out.durable)
 
-    def blocks_wanted(self) -> BlocksWanted | None:
+    def blocks_wanted(self) -> BlocksRequest | None:
         """Return the question to ask anyone while no voter answers this node, or None."""
-        alone = self.standing is Standing.ASKING or self._catching_up.is_leaderless
+        alone = self.standing is ReplicaStatus.ASKING or self._catching_up.is_leaderless
         if not alone or self.standing.is_final or self.catches_up:
             return None
         return self._catching_up.next_question()
@@ -427,7 +427,7 @@ class Replica:
 
     def continued(self) -> None:
         """Take no part any more, because the departments continue this ledger in another one."""
-        self._end(Standing.CONTINUED, "the departments continue this ledger in another one")
+        self._end(ReplicaStatus.CONTINUED, "the departments continue this ledger in another one")
         self._turn()
 
     def hold(self) -> None:
@@ -473,7 +473,7 @@ class Replica:
         input, so that this node's time is right whenever something happens.
         """
         is_idle = (
-            self._asking.standing is Standing.GOOD
+            self._asking.standing is ReplicaStatus.GOOD
             and self.raft.role is Role.FOLLOWER
             and self.raft.leader is not None
             and not self._is_busy
@@ -505,7 +505,7 @@ class Replica:
         return self._out.shown
 
     @property
-    def standing(self) -> Standing:
+    def standing(self) -> ReplicaStatus:
         """The node's standing (`node.replica.rollback_guard`)."""
         return self._asking.standing
 
@@ -602,7 +602,7 @@ class Replica:
             worked |= self._execution.execute(sign=good)
         except RulesUnknown as unknown:
             self._end(
-                Standing.OUTDATED,
+                ReplicaStatus.OUTDATED,
                 f"{unknown.why}, and block {self.chain.tip.height + 1} needs them",
             )
             return False
@@ -617,7 +617,7 @@ class Replica:
 
         Without the older blocks it does not know every nonce that was used.
         """
-        return self._asking.standing is Standing.GOOD and not self.chain.begins
+        return self._asking.standing is ReplicaStatus.GOOD and not self.chain.begins
 
     def _complete_history(self) -> None:
         """Execute one of the older blocks, if this node lacks some and has nothing else to do."""
@@ -685,14 +685,14 @@ class Replica:
         change = self._cosigning.uncertified_change()
         if change is not None:
             for peer in self._others():
-                self._send(peer, CertificateWanted(change))
+                self._send(peer, CertificateRequest(change))
         elif not self._is_busy and self._cosigning.certified_height < self.chain.tip.height:
             self._ask_voters(Height(self.chain.tip.height))
 
     def _ask_voters(self, height: Height) -> None:
         """Ask the voters for a certificate of this height or later, and for signatures at once."""
         for voter in sorted(set().union(*self.chain.tip.voters.sets()) - {self._node_id}):
-            self._send(voter, CertificateWanted(height))
+            self._send(voter, CertificateRequest(height))
 
     def _check_cosignatures(self, *, due: bool = False) -> None:
         """Request checks of signatures that can complete a certificate.
@@ -718,7 +718,7 @@ class Replica:
             for alarm in self._cosigning.checked(node_id, signed, valid=valid):
                 self._out.later(alarm)
         if self._cosigning.contradicted:
-            self._end(Standing.CONTRADICTED, "a certificate contradicts this node's ledger")
+            self._end(ReplicaStatus.CONTRADICTED, "a certificate contradicts this node's ledger")
         self._certify()
         # An invalid signature can delay the check of valid ones on earlier blocks.
         self._check_cosignatures(due=not all(results))
@@ -744,8 +744,8 @@ class Replica:
             return
         if self._membership.is_retired(certificate.height):
             for peer in self._others():
-                self._send(peer, CertificateNews(certificate.to_bytes()))
-            self._end(Standing.RETIRED, "the consortium retired this node")
+                self._send(peer, CertificateAnnouncement(certificate.to_bytes()))
+            self._end(ReplicaStatus.RETIRED, "the consortium retired this node")
 
     def _trim(self) -> None:
         """Remove Raft entries well behind the durable certificate. Blocks replace them."""
@@ -760,7 +760,7 @@ class Replica:
     def _take_blocks(self, found: tuple[ProvedBlock, ...] | Contradicted) -> None:
         if isinstance(found, Contradicted):
             self._alarm(self._cosigning.contradicts(found.certificate, found.ours, found.path))
-            self._end(Standing.CONTRADICTED, "a certificate contradicts this node's ledger")
+            self._end(ReplicaStatus.CONTRADICTED, "a certificate contradicts this node's ledger")
             return
         for block in found:
             self._intake.adopt(block.records, block.candidates)
@@ -770,20 +770,20 @@ class Replica:
         kept = self._outside.store.get(store_keys.certificate_key(height))
         signed = self._outside.store.get(store_keys.own_signature_key(height))
         if kept is not None:
-            self._send(peer, CertificateNews(kept))
+            self._send(peer, CertificateAnnouncement(kept))
         elif signed is not None:
             self._send(peer, Cosignatures((SIGNED_CHECKPOINT.decode(signed),)))
         elif self._out.shown is not None and self._out.shown.height >= height:
-            self._send(peer, CertificateNews(self._out.shown.to_bytes()))
+            self._send(peer, CertificateAnnouncement(self._out.shown.to_bytes()))
 
     # Standing.
 
-    def _hear_remembered(self, sender: NodeId, message: Remembered) -> None:
+    def _hear_remembered(self, sender: NodeId, message: PromiseResponse) -> None:
         """Take a peer's memory of this node's promises. Only own signatures and seals count."""
         shown = message.checkpoint
         if shown is not None and self._cosigning.proves_more(shown):
             self._end(
-                Standing.BEHIND,
+                ReplicaStatus.BEHIND,
                 f"a peer shows this node's signature on checkpoint {shown.height}; "
                 f"the store knows of none above {self._cosigning.signed_height}",
             )
@@ -795,17 +795,17 @@ class Replica:
         ]
         self._asking.answered(sender, own, self.raft, self.chain.tip.voters)
 
-    def _end(self, standing: Standing, detail: str) -> None:
+    def _end(self, standing: ReplicaStatus, detail: str) -> None:
         """End this node's part in consensus. Unless its software is outdated, that is for good.
 
-        Raises JoinedAstray if the node can begin anew under its key.
+        Raises StateSyncDiverged if the node can begin anew under its key.
         """
-        if standing is Standing.CONTRADICTED and self.chain.begins:
-            raise JoinedAstray(detail)
+        if standing is ReplicaStatus.CONTRADICTED and self.chain.begins:
+            raise StateSyncDiverged(detail)
         if self._asking.end(standing):
             self.raft.abdicate()
             self._out.now(ports.Alarm(standing.value, detail))
-            if standing is Standing.OUTDATED:
+            if standing is ReplicaStatus.OUTDATED:
                 return
             self._buffer.put(store_keys.STANDING_MARK, standing.value.encode("ascii"))
             if standing.spends_key:
@@ -817,7 +817,7 @@ class Replica:
 
     def _receive_consensus(self, sender: NodeId, message: messages.AnyMessage) -> None:
         self._memory.observe(sender, message)
-        if self.standing is Standing.WITHHOLDING and not self._may_answer(message):
+        if self.standing is ReplicaStatus.WITHHOLDING and not self._may_answer(message):
             return
         if not self._asking.takes_part:
             return

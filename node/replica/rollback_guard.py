@@ -38,7 +38,7 @@ from ledger.checkpoints import SignedCheckpoint
 from ledger.codec import Decoder, encode
 from ledger.types import NodeId
 from node.replica import ports
-from node.replica.messages import CertificateNews, Cosignatures, Remembered
+from node.replica.messages import CertificateAnnouncement, Cosignatures, PromiseResponse
 from node.replica.ports import StoreReader
 from node.replica.write_buffer import WriteBuffer
 
@@ -47,8 +47,8 @@ from node.replica.write_buffer import WriteBuffer
 # Each promise is kept with its seal, by which the peer recognises it (`consensus.messages`).
 #
 # A peer whose store went back has forgotten its promises. It asks for them when it starts
-# (`Asking`), and this node answers. So this node keeps them in its store: each batch takes the
-# promises that have changed since the last one. If no batch comes for a while, they get one of
+# (`RollbackCheck`), and this node answers. So this node keeps them in its store: each batch takes
+# the promises that have changed since the last one. If no batch comes for a while, they get one of
 # their own. That costs a busy node no sync, and an idle one a rare sync.
 #
 # Promises of the last KEPT_TICKS before this node stopped may be missing. That matters only if
@@ -57,8 +57,8 @@ from node.replica.write_buffer import WriteBuffer
 KEPT_TICKS = 40
 """Ticks after which a change gets a batch of its own, if no other has taken it."""
 
-_REMEMBERED: Decoder[Remembered] = Decoder(
-    Remembered, what="what a peer has promised", bytes_max=1024
+_REMEMBERED: Decoder[PromiseResponse] = Decoder(
+    PromiseResponse, what="what a peer has promised", bytes_max=1024
 )
 
 
@@ -76,7 +76,7 @@ class Promise(msgspec.Struct, frozen=True):
 _NOTHING = Promise(0, 0, b"")
 
 
-class PeerMemory:
+class PeerPromises:
     """Promises of each peer, from messages that leave it only once they are durable there.
 
     newest_of(peer): returns the peer's newest signature that came here.
@@ -126,10 +126,10 @@ class PeerMemory:
         """Record that a new signature of a peer arrived."""
         self._changed.add(sender)
 
-    def told(self, peer: NodeId) -> Remembered:
+    def told(self, peer: NodeId) -> PromiseResponse:
         """Return the answer to a starting peer that asks for its promises."""
         vote, copy = self._votes.get(peer, _NOTHING), self._copies.get(peer, _NOTHING)
-        return Remembered(
+        return PromiseResponse(
             self._newest_of(peer), vote.term, copy.term, copy.index, vote.seal, copy.seal
         )
 
@@ -147,7 +147,7 @@ class PeerMemory:
         self._waited_ticks = 0
 
 
-def promises(told: Remembered) -> tuple[Promise, Promise]:
+def promises(told: PromiseResponse) -> tuple[Promise, Promise]:
     """Return the vote and the acknowledgement in an answer of a peer."""
     return (
         Promise(told.term, 0, told.vote_seal),
@@ -159,7 +159,7 @@ ASK_TICKS = 4
 """Ticks between two questions to a peer that has not answered."""
 
 
-class Standing(Enum):
+class ReplicaStatus(Enum):
     """The standings of a node; see the module."""
 
     ASKING = "asking"
@@ -174,15 +174,15 @@ class Standing(Enum):
     @cached_property
     def is_final(self) -> bool:
         """True if only a new key, a newer version or another ledger ends this state."""
-        return self in (Standing.OUTDATED, Standing.CONTINUED) or self.spends_key
+        return self in (ReplicaStatus.OUTDATED, ReplicaStatus.CONTINUED) or self.spends_key
 
     @property
     def spends_key(self) -> bool:
         """True if only a new key ends this state."""
-        return self in (Standing.BEHIND, Standing.CONTRADICTED, Standing.RETIRED)
+        return self in (ReplicaStatus.BEHIND, ReplicaStatus.CONTRADICTED, ReplicaStatus.RETIRED)
 
 
-class Asking:
+class RollbackCheck:
     """A starting node's questions to its peers, and its duties from their answers.
 
     Invariants: `withheld` holds only promises that still matter. `is_final` is the standing's.
@@ -190,7 +190,7 @@ class Asking:
 
     __slots__ = ("_answered", "_node_id", "_ticks", "is_final", "standing", "withheld")
 
-    def __init__(self, node_id: NodeId, *, voters: VoterSets, standing: Standing) -> None:
+    def __init__(self, node_id: NodeId, *, voters: VoterSets, standing: ReplicaStatus) -> None:
         """Begin to ask. standing: a final one that is known already, or ASKING."""
         self._node_id = node_id
         self._answered: set[NodeId] = set()
@@ -203,7 +203,7 @@ class Asking:
     @property
     def takes_part(self) -> bool:
         """True if this node reads and answers messages of consensus."""
-        return self.standing in (Standing.GOOD, Standing.WITHHOLDING)
+        return self.standing in (ReplicaStatus.GOOD, ReplicaStatus.WITHHOLDING)
 
     def tick(self, voters: VoterSets) -> tuple[NodeId, ...]:
         """Return the voters to ask now: those that have not answered.
@@ -211,7 +211,7 @@ class Asking:
         Blocks from strangers may have changed the voters, so the answers may be enough now.
         """
         self._settle(voters)
-        if self.standing is not Standing.ASKING:
+        if self.standing is not ReplicaStatus.ASKING:
             return ()
         self._ticks += 1
         if self._ticks % ASK_TICKS != 1:
@@ -231,35 +231,35 @@ class Asking:
 
         promises: those in the answer that bear this node's seal.
         """
-        if self.standing is Standing.ASKING and peer not in self._answered:
+        if self.standing is ReplicaStatus.ASKING and peer not in self._answered:
             self.withheld += [each for each in promises if _is_forgotten(each, raft)]
             self._answered.add(peer)
             self._settle(voters)
 
     def _settle(self, voters: VoterSets) -> None:
         """End the questions once answers and this node are a majority of every set of voters."""
-        if self.standing is Standing.ASKING and all(
+        if self.standing is ReplicaStatus.ASKING and all(
             sum(node in self._answered for node in group if node != self._node_id)
             >= len(group) // 2
             for group in voters.sets()
         ):
-            self.standing = Standing.WITHHOLDING if self.withheld else Standing.GOOD
+            self.standing = ReplicaStatus.WITHHOLDING if self.withheld else ReplicaStatus.GOOD
             self._answered.clear()
 
     def review(self, raft: Raft) -> bool:
         """Drop promises that no longer matter. Returns True if that changes the standing."""
-        if self.standing is not Standing.WITHHOLDING:
+        if self.standing is not ReplicaStatus.WITHHOLDING:
             return False
         self.withheld = [promise for promise in self.withheld if not _is_void(promise, raft)]
         if not self.withheld:
-            self.standing = Standing.GOOD
+            self.standing = ReplicaStatus.GOOD
         return not self.withheld
 
     def may_vote(self, term: int, raft: Raft) -> bool:
         """Return True if a vote in `term` breaks no promise that this node has forgotten."""
         return all(each.term < term and _is_held_again(each, raft) for each in self.withheld)
 
-    def end(self, standing: Standing) -> bool:
+    def end(self, standing: ReplicaStatus) -> bool:
         """Take a final standing. Returns False if this node had one already."""
         if self.is_final:
             return False
@@ -291,28 +291,28 @@ def _is_held_again(promise: Promise, raft: Raft) -> bool:
     return committed_term is not None and committed_term > promise.term
 
 
-def at_start(kept: bytes | None, key_spent: Standing | None) -> Standing:
+def at_start(kept: bytes | None, key_spent: ReplicaStatus | None) -> ReplicaStatus:
     """Return a node's standing at its start.
 
     kept: the final standing in its store. key_spent: why its key is spent.
     """
     if key_spent is not None:
         return key_spent
-    return Standing.ASKING if kept is None else Standing(kept.decode("ascii"))
+    return ReplicaStatus.ASKING if kept is None else ReplicaStatus(kept.decode("ascii"))
 
 
-def is_harmless(effect: ports.Effect, standing: Standing) -> bool:
+def is_harmless(effect: ports.Effect, standing: ReplicaStatus) -> bool:
     """Return True if a node in a final standing may still hand out this effect.
 
     Such an effect promises nothing new. The ledger of a retired or outdated node is the
     consortium's. So the node still reports what has become durable in it, and sends its earlier
     signatures and the certificate that shows its peers that it knows.
     """
-    agrees = standing in (Standing.RETIRED, Standing.OUTDATED, Standing.CONTINUED)
+    agrees = standing in (ReplicaStatus.RETIRED, ReplicaStatus.OUTDATED, ReplicaStatus.CONTINUED)
     match effect:
         case ports.Send():
-            return isinstance(effect.message, Remembered) or (
-                agrees and isinstance(effect.message, Cosignatures | CertificateNews)
+            return isinstance(effect.message, PromiseResponse) or (
+                agrees and isinstance(effect.message, Cosignatures | CertificateAnnouncement)
             )
         case ports.Settled() | ports.Executed() | ports.Certified() | ports.MembersChanged():
             return agrees

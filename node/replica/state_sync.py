@@ -3,7 +3,7 @@
     genesis ── changes of voters ──> certificate ──> block ──> state's root ──> pages ──> values
                                                        └─────> tree's root ──> newest leaves
 
-`StateSource` is the side of a member. It reads one snapshot of its store. `Joining` is the new
+`StateSource` is the side of a member. It reads one snapshot of its store. `StateSync` is the new
 node's. It believes nothing: each row is checked against the block before it counts. The rows come
 in this order, each kind in the order of its keys:
 
@@ -141,7 +141,7 @@ class Offer(Format, frozen=True):
     before_first: Hashes
 
 
-class RowsWanted(Format, frozen=True):
+class RowsRequest(Format, frozen=True):
     """A request for rows of the state at `height`. after: key of the last one, empty at first."""
 
     height: Natural
@@ -152,7 +152,7 @@ Row = tuple[bytes, bytes]
 """A key of a store and its value."""
 
 OFFER: Decoder[Offer] = Decoder(Offer, what="offer of a state", bytes_max=16 * 1024 * 1024)
-ROWS_WANTED: Decoder[RowsWanted] = Decoder(RowsWanted, what="request for rows", bytes_max=8192)
+ROWS_WANTED: Decoder[RowsRequest] = Decoder(RowsRequest, what="request for rows", bytes_max=8192)
 ROWS: Decoder[tuple[Row, ...]] = Decoder(
     tuple[Row, ...], what="rows of a state", bytes_max=16 * 1024 * 1024
 )
@@ -293,7 +293,7 @@ def _changes_voters(reader: StoreReader, height: int) -> bool:
     return before is not None and before != after
 
 
-class Joining:
+class StateSync:
     """The new node's side: the copy of one offered state into an empty store.
 
     header, tip: of the block whose state it is. after: key of the last row, for the next request.

@@ -7,7 +7,7 @@ from node.replica.replica import Replica
 from node.runtime.driver import ReplicaDriver
 from node.runtime.key_guard import KeyGuard
 from node.runtime.notifier import Notifier
-from node.runtime.signature_pool import Checker, Results
+from node.runtime.signature_pool import Results, SignaturePool
 from node.runtime.store_writer import StoreWriter
 from node.runtime.transport import ReplicaTransport
 from node.system.alarms import Alarms
@@ -38,7 +38,7 @@ class EffectExecutor:
         self._notifier = notifier
         self._alarms = alarms
         self._keys = keys
-        self._checker = Checker(self._on_verified, failed=driver.fail)
+        self._checker = SignaturePool(self._on_verified, failed=driver.fail)
         self._checks_deferred = False
 
     def start(self) -> None:

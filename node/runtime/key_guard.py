@@ -5,11 +5,11 @@ from pathlib import Path
 
 from node.credentials.identity import Identity, destroy_keys, load_identity, mark_spent, read_spent
 from node.errors import StoreBehind
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from node.storage.leveldb import LevelStore, check_store
 from node.storage.watermark import WatermarkFile
 
-DISABLING_STATUSES = tuple(status.value for status in Standing if status.spends_key)
+DISABLING_STATUSES = tuple(status.value for status in ReplicaStatus if status.spends_key)
 
 
 class KeyGuard:
@@ -33,7 +33,7 @@ class KeyGuard:
             return load_identity(self._folder)
         finally:
             marker = read_spent(self._folder)
-            if marker is not None and marker[0] == Standing.RETIRED.value:
+            if marker is not None and marker[0] == ReplicaStatus.RETIRED.value:
                 with suppress(OSError):  # the node may have been killed before destroying them
                     destroy_keys(self._folder)
 
@@ -50,18 +50,22 @@ class KeyGuard:
         try:
             check_store(watermark.read(), store)
         except StoreBehind as error:
-            self.disable(Standing.BEHIND.value, str(error))
-            return Standing.BEHIND.value
+            self.disable(ReplicaStatus.BEHIND.value, str(error))
+            return ReplicaStatus.BEHIND.value
         return None
 
     def disable(self, status: str, reason: str) -> None:
         """Write the marker file, and destroy the keys if the node is retired."""
         self.reason = reason
         mark_spent(self._folder, standing=status, detail=reason)
-        if status == Standing.RETIRED.value:
+        if status == ReplicaStatus.RETIRED.value:
             destroy_keys(self._folder)
 
 
-def replica_status(marker_status: str) -> Standing:
+def replica_status(marker_status: str) -> ReplicaStatus:
     """Convert the status in a marker file. An unknown status counts as a rollback."""
-    return Standing(marker_status) if marker_status in DISABLING_STATUSES else Standing.BEHIND
+    return (
+        ReplicaStatus(marker_status)
+        if marker_status in DISABLING_STATUSES
+        else ReplicaStatus.BEHIND
+    )

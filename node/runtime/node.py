@@ -35,13 +35,13 @@ from node.replica.errors import NodeError
 from node.replica.messages import CertifiedBlocks
 from node.replica.ports import Rejected
 from node.replica.replica import Replica
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from node.runtime.driver import ReplicaDriver
 from node.runtime.effects import EffectExecutor
 from node.runtime.key_guard import KeyGuard, replica_status
 from node.runtime.metrics import Metrics
 from node.runtime.notifier import Notifier
-from node.runtime.peer_monitor import Watch
+from node.runtime.peer_monitor import PeerMonitor
 from node.runtime.store_writer import StoreWriter
 from node.runtime.transport import ReplicaTransport
 from node.storage import nonce_filter_file
@@ -75,7 +75,7 @@ class SystemClock:
 
 
 @dataclass(frozen=True, slots=True)
-class Unknown:
+class OutcomeUnknown:
     """The outcome of a record that is not known in time. The record may still be accepted."""
 
     record_id: bytes
@@ -128,7 +128,7 @@ class Node:
             self._watermark.close()
             raise
         self.ledger_clock = LedgerClock(self.clock, self.replica.chain)
-        self.watch = Watch(
+        self.watch = PeerMonitor(
             self.replica,
             self.alarms,
             self.clock,
@@ -293,7 +293,7 @@ class Node:
         return self.replica.certificate
 
     @property
-    def standing(self) -> Standing:
+    def standing(self) -> ReplicaStatus:
         """The node's standing. In a final one it serves nobody."""
         return self.replica.standing
 
@@ -307,9 +307,9 @@ class Node:
         """Why this node serves nobody, in words for a person, or None while it serves."""
         if not self.standing.is_final:
             return None
-        if self.standing is Standing.OUTDATED:
+        if self.standing is ReplicaStatus.OUTDATED:
             return "this node has to be updated: the ledger's rules are newer than its version"
-        if self.standing is Standing.CONTINUED:
+        if self.standing is ReplicaStatus.CONTINUED:
             return "the departments continue this ledger in another one, without this node so far"
         return f"this node's key is spent ({self.standing.value}): {self._keys.reason}"
 
@@ -317,7 +317,7 @@ class Node:
 
     async def submit(
         self, raw: bytes, *, wait: Wait, timeout_s: float | None
-    ) -> ports.Accepted | ports.Rejected | Unknown:
+    ) -> ports.Accepted | ports.Rejected | OutcomeUnknown:
         """Bring this node's own record to the ledger and wait for its outcome.
 
         timeout_s: None to wait until the ledger has the record, has refused it, or can accept it no
@@ -336,7 +336,7 @@ class Node:
         wait: Wait,
         timeout_s: float | None,
         sender: str = "",
-    ) -> list[ports.Accepted | ports.Rejected | Unknown]:
+    ) -> list[ports.Accepted | ports.Rejected | OutcomeUnknown]:
         """Bring records to the ledger at once and wait for their outcomes, in order.
 
         timeout_s: as `submit`. sender: the token of the app that brings them; "" for this node
@@ -357,7 +357,7 @@ class Node:
             self.measures.certification.observe(time.monotonic() - began_s)
         outcomes = iter(found)
         return [
-            each if isinstance(each, ports.Rejected) else next(outcomes) or Unknown(each)
+            each if isinstance(each, ports.Rejected) else next(outcomes) or OutcomeUnknown(each)
             for each in taken
         ]
 

@@ -8,8 +8,8 @@ import structlog
 
 from contracts.consortium import node
 from ledger.types import NodeId
-from node.errors import Text
-from node.peers import Missing, Peer
+from node.errors import LocalizedText
+from node.peers import DialFailure, Peer
 from node.replica.chain import LedgerClock
 from node.replica.ports import Alarm, Clock
 from node.replica.replica import Replica
@@ -70,7 +70,7 @@ LEDGER_AHEAD_MS = 10_000
 """Lead of the newest block over this node's clock from which there is an alarm, in milliseconds."""
 
 
-class Watch:
+class PeerMonitor:
     """A watch over peers and clocks, which raises and ends alarms. For the event loop alone.
 
     unreached: the peers that could not be reached for a while, with the reasons.
@@ -85,7 +85,7 @@ class Watch:
         self._ledger_clock = LedgerClock(clock, replica.chain)
         self._clocks = PeerClocks(tolerance_ms=clock_tolerance_ms)
         self._known: set[NodeId] = set()
-        self.unreached: dict[NodeId, Missing] = {}
+        self.unreached: dict[NodeId, DialFailure] = {}
 
     @property
     def apart_ms(self) -> Mapping[NodeId, int]:
@@ -98,7 +98,7 @@ class Watch:
         in_force = [each for each in self._replica.members if not self._has_retired(each)]
         return self._clocks.own_apart_ms(nodes=len(in_force))
 
-    def missing(self, peer: Peer, missing: Missing) -> None:
+    def missing(self, peer: Peer, missing: DialFailure) -> None:
         """Raise an alarm about a peer that could not be reached for a while, unless it retired."""
         if self._has_retired(peer.node_id):
             return
@@ -185,5 +185,5 @@ def apart(apart_ms: int) -> str:
     seconds = abs(apart_ms) / 1000
     lead = f"{seconds:.1f} s" if seconds < 3600 else f"{seconds / 3600:.1f} h"
     if apart_ms > 0:
-        return Text("%(lead)s ahead of", lead=lead)
-    return Text("%(lead)s behind", lead=lead)
+        return LocalizedText("%(lead)s ahead of", lead=lead)
+    return LocalizedText("%(lead)s behind", lead=lead)

@@ -45,7 +45,7 @@ Results = list[tuple[ports.Verify, list[bool]]]
 """Questions, each with one result for each job."""
 
 
-class Checker:
+class SignaturePool:
     """The signature checks of one replica.
 
     done(results): called on the loop with the threads' results. failed(error): called if a check

@@ -13,8 +13,8 @@ from node.replica.messages import PEER_MESSAGE, stale_kind
 from node.replica.ports import Send
 from node.replica.replica import Replica
 from node.runtime.driver import ReplicaDriver
-from node.runtime.peer_monitor import Watch
-from node.system.logs import LineLimit
+from node.runtime.peer_monitor import PeerMonitor
+from node.system.logs import LogRateLimiter
 
 log = structlog.get_logger("concordat")
 
@@ -34,7 +34,7 @@ class ReplicaTransport:
         self,
         replica: Replica,
         driver: ReplicaDriver,
-        monitor: Watch,
+        monitor: PeerMonitor,
         *,
         list_peers: Callable[[], list[Peer]],
     ) -> None:
@@ -44,7 +44,7 @@ class ReplicaTransport:
         self._driver = driver
         self._monitor = monitor
         self._list_peers = list_peers
-        self._log_limiter = LineLimit()
+        self._log_limiter = LogRateLimiter()
         self._last_encoded: tuple[object, bytes] = (None, b"")
         self._messages_unsent = 0
 

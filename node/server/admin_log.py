@@ -15,18 +15,18 @@ from typing import Any
 
 import structlog
 
-from contracts.admin_events import ABOUT_LENGTH_MAX, ABOUT_MAX, NodeAct
+from contracts.admin_events import ABOUT_LENGTH_MAX, ABOUT_MAX, AdminEvent
 from contracts.consortium import department_of_key
 from contracts.consortium import node as state_of
 from ledger.codec import text_fault
 from node.config import SECTIONS
-from node.credentials.record_signer import Draft
+from node.credentials.record_signer import UnsignedRecord
 from node.credentials.tokens import Token
 from node.replica.errors import NodeError
 from node.replica.ports import Accepted
 from node.system.files import write_whole
 from node.system.periodic import run_periodically
-from node.tasks.department import Service
+from node.tasks.department import Department
 from node.tasks.health_checks import backup_ms
 
 NOTE_S = 60.0
@@ -49,10 +49,10 @@ Without it, the node notes everything anew.
 log = structlog.get_logger("concordat")
 
 
-class Noting:
+class AdminLog:
     """The changes at one node, of one department's things."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Department) -> None:
         self._service = service
         self._path = service.config.path(service.config.node.spool) / NOTED_FILE
         self._noted = self._read()
@@ -102,7 +102,7 @@ class Noting:
             f"{_change(name in self._noted, name in present)} {name}"[:ABOUT_LENGTH_MAX]
             for name in changed
         )
-        draft = Draft("node.act", NodeAct("node-changed", about, ""), "operator")
+        draft = UnsignedRecord("node.act", AdminEvent("node-changed", about, ""), "operator")
         record = self._service.author.build(draft).to_bytes()
         outcome = await node.submit(record, wait="certified", timeout_s=None)
         if not isinstance(outcome, Accepted):
@@ -121,7 +121,7 @@ class Noting:
         if not who:
             return
         drafts = [
-            Draft("node.act", NodeAct("signed-in", (role,), ""), _recordable(actor))
+            UnsignedRecord("node.act", AdminEvent("signed-in", (role,), ""), _recordable(actor))
             for actor, role in who
         ]
         outcomes = await self._service.node.submit_all(

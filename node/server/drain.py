@@ -12,8 +12,8 @@ import msgspec
 from node.config import Config
 from node.credentials.identity import load_genesis, load_identity
 from node.errors import Unavailable
-from node.peers import Missing
-from node.tasks.department import Service
+from node.peers import DialFailure
+from node.tasks.department import Department
 
 MAINTENANCE = "maintenance"
 """The RPC method. Its body is `on`, `off`, or empty to ask only. Its answer is a `WorkLeft`."""
@@ -32,7 +32,7 @@ class WorkLeft(msgspec.Struct, frozen=True):
     exchanges: int
 
 
-async def serve(service: Service, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
+async def serve(service: Department, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
     """Answer `MAINTENANCE`. Only the node's own operator is served."""
     node = service.node
     if sender != node.identity.node_id:
@@ -67,13 +67,13 @@ async def end(config: Config) -> None:
 
 
 async def _ask(config: Config, body: bytes) -> WorkLeft:
-    from node.tasks.peer_probe import Questions  # which a running node does not need
+    from node.tasks.peer_probe import PeerProbe  # which a running node does not need
 
     identity = load_identity(config.path(config.node.keys))
-    asking = Questions(identity, load_genesis(config.path(config.node.genesis)))
+    asking = PeerProbe(identity, load_genesis(config.path(config.node.genesis)))
     own_key = identity.description(rpc_address="").tls_key
     answer = await asking.ask(config.rpc.listen, own_key, WorkLeft, method=MAINTENANCE, body=body)
-    if isinstance(answer, Missing):
+    if isinstance(answer, DialFailure):
         raise Unavailable(
             f"the node does not answer at {config.rpc.listen}: {answer.why}",
             remedy="A node that does not run can be worked on at once. Else see "

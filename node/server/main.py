@@ -11,12 +11,12 @@ import structlog
 from node.config import Config, check_address
 from node.credentials.tls_certificate import AppCertificate
 from node.http.server import AppServer
-from node.replica.errors import JoinedAstray
+from node.replica.errors import StateSyncDiverged
 from node.server.reload import reloading
 from node.server.wiring import running
 from node.system.listener import bind
 from node.system.rlimits import raise_descriptor_limit
-from node.tasks.department import Service
+from node.tasks.department import Department
 from node.tasks.state_sync import NOBODY, find_giver, open_store_unless
 
 GARBAGE_ALLOCATIONS = 20_000
@@ -29,7 +29,7 @@ With the default of Python 3.11, the collector would stop the event loop 28 time
 log = structlog.get_logger("concordat")
 
 
-async def serve(config: Config, *, ready: Callable[[Service], None] | None = None) -> None:
+async def serve(config: Config, *, ready: Callable[[Department], None] | None = None) -> None:
     """Run a node with its HTTP interface until SIGTERM, SIGINT or a failure that ends it.
 
     SIGHUP reloads what can change meanwhile (`node.server.reload`). Raises NodeError with a
@@ -51,7 +51,7 @@ async def serve(config: Config, *, ready: Callable[[Service], None] | None = Non
 
 async def _serve(
     config: Config,
-    ready: Callable[[Service], None] | None,
+    ready: Callable[[Department], None] | None,
     giver: str | None,
     *,
     stop: asyncio.Event,
@@ -88,7 +88,7 @@ async def _serve(
             await serving
             if failed.done():
                 error = failed.result()
-                if isinstance(error, JoinedAstray):
+                if isinstance(error, StateSyncDiverged):
                     log.warning("the node executes every block instead", why=str(error))
                     return NOBODY
                 raise error

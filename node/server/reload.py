@@ -18,12 +18,12 @@ from node.credentials.tls_certificate import AppCertificate, Stamp
 from node.credentials.tokens import Tokens
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
-from node.server.source_monitor import Judging
+from node.server.source_monitor import SourceMonitor
 from node.sources.base import Sources
 from node.sources.config import load_sources
 from node.system.files import unavailable
 from node.system.periodic import Worker, background_tasks, run_periodically
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 WATCH_S = 10.0
 """Seconds between two checks of the certificate's files."""
@@ -36,7 +36,7 @@ log = structlog.get_logger("concordat")
 
 @asynccontextmanager
 async def reloading(
-    service: Service, certificate: AppCertificate, hang_up: asyncio.Event
+    service: Department, certificate: AppCertificate, hang_up: asyncio.Event
 ) -> AsyncIterator[None]:
     """Reload a node's settings and check its sources while the context lasts.
 
@@ -44,7 +44,7 @@ async def reloading(
     """
     work = _Reloading(service, certificate)
     workers: list[Worker] = [work.watch_certificate, partial(work.obey, hang_up)]
-    workers += [Judging(each).run for each in service.departments]
+    workers += [SourceMonitor(each).run for each in service.departments]
     try:
         async with background_tasks(workers):
             yield
@@ -55,7 +55,7 @@ async def reloading(
 class _Reloading:
     """The reloading of files, in threads and one attempt at a time."""
 
-    def __init__(self, service: Service, certificate: AppCertificate) -> None:
+    def __init__(self, service: Department, certificate: AppCertificate) -> None:
         self._service = service
         self._certificate = certificate
         self._former: set[Sources] = set()

@@ -18,7 +18,7 @@ from node.replica.errors import NodeError
 from node.replica.ports import Alarm
 from node.sources.base import Source, SourceMisbehaved, SourceUnavailable
 from node.system.periodic import run_periodically
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 LOOK_S = 10.0
 """Seconds between two checks for sources that are new, changed or could not serve their dataset.
@@ -98,10 +98,10 @@ class _JudgedSource(NamedTuple):
     again_s: float
 
 
-class Judging:
+class SourceMonitor:
     """The source checks of a running node, which reports faults as alarms."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Department) -> None:
         self._service = service
         self._judged: dict[str, _JudgedSource] = {}
 

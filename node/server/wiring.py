@@ -9,7 +9,7 @@ from itertools import chain
 
 from node.config import Config, load_guest
 from node.credentials.identity import load_identity
-from node.credentials.record_signer import Author
+from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import Tokens
 from node.errors import Unavailable
 from node.exchange.auto_approval import Approver
@@ -17,7 +17,7 @@ from node.exchange.bulk import VALID_MS as BULK_VALID_MS
 from node.exchange.bulk import Bulk
 from node.exchange.bulk_journal import Journal
 from node.exchange.consumer import Consumer
-from node.exchange.idempotency import Retries
+from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.idempotency_store import IdempotencyStore
 from node.exchange.provider import Provider
 from node.exchange.spool import Spool
@@ -25,31 +25,31 @@ from node.exchange.subject_tags import TAG_KEY
 from node.exchange.vault import open_vault
 from node.peers.rpc import RpcHandler, method_of
 from node.privacy.access_log import TOLD
-from node.privacy.inquiries import ANSWERS, ASK, PersonsQuestions
+from node.privacy.inquiries import ANSWERS, ASK, Inquiries
 from node.privacy.portal_grants import Portals
-from node.privacy.usage_index import LISTED, OPENED, Indexing
+from node.privacy.usage_index import LISTED, OPENED, UsageIndexer
 from node.runtime.node import CONTINUATION, Node
 from node.server import drain
-from node.server.admin_log import Noting
+from node.server.admin_log import AdminLog
 from node.sources.config import load_sources
 from node.storage.leveldb import LevelStore
 from node.system.files import private_folder
 from node.system.periodic import Worker, background_tasks
 from node.tasks.announcer import announce
-from node.tasks.block_sync import BLOCKS, Fetching
-from node.tasks.department import Service, SharedServices
+from node.tasks.block_sync import BLOCKS, BlockFetcher
+from node.tasks.department import Department, SharedServices
 from node.tasks.health import HEALTH, Health
-from node.tasks.state_sync import States
+from node.tasks.state_sync import SnapshotServer
 from node.tasks.successor_ledger import serve_continuation, watch_continuation
-from node.tasks.usage_stats import Tallies
-from node.tasks.witness_client import Witnessed
+from node.tasks.usage_stats import UsageStats
+from node.tasks.witness_client import WitnessClient
 
 STOP_S = 30.0
 """Limit of the seconds for which a node that stops waits for its last records."""
 
 
 @contextlib.asynccontextmanager
-async def running(config: Config, store: LevelStore | None = None) -> AsyncIterator[Service]:
+async def running(config: Config, store: LevelStore | None = None) -> AsyncIterator[Department]:
     """Run a node with its peers and its gateway, but without HTTP. Raises NodeError.
 
     store: the node's, if it is open already.
@@ -58,7 +58,7 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
     node = Node(config, store)
     try:
         service = _assemble(node, config)
-        fetching, states = Fetching(node), States(node)
+        fetching, states = BlockFetcher(node), SnapshotServer(node)
     except BaseException:
         await node.stop()
         raise
@@ -90,7 +90,7 @@ async def running(config: Config, store: LevelStore | None = None) -> AsyncItera
             each.sources.close()
 
 
-def _workers(service: Service, fetching: Fetching, states: States) -> list[Worker]:
+def _workers(service: Department, fetching: BlockFetcher, states: SnapshotServer) -> list[Worker]:
     """List the background tasks of the node and of each department that it serves."""
     node = service.node
     workers: list[Worker] = [
@@ -100,7 +100,7 @@ def _workers(service: Service, fetching: Fetching, states: States) -> list[Worke
         service.health.run,
         states.run,
         *(each.approver.run for each in service.departments),
-        *(Noting(each).run for each in service.departments),
+        *(AdminLog(each).run for each in service.departments),
         *(each.indexing.run for each in service.departments),
         *(each.portals.run for each in service.departments),
         partial(watch_continuation, node),
@@ -110,7 +110,7 @@ def _workers(service: Service, fetching: Fetching, states: States) -> list[Worke
     return workers + _notices(service)
 
 
-def _notices(service: Service) -> list[Worker]:
+def _notices(service: Department) -> list[Worker]:
     """Return the work that sends mails, for each department that wants some."""
     wanted = [each for each in service.departments if each.config.mail.server]
     if not wanted:
@@ -122,7 +122,7 @@ def _notices(service: Service) -> list[Worker]:
     return [Notices(each, grants).run for each in wanted]
 
 
-def _exchanges(service: Service) -> dict[str, RpcHandler]:
+def _exchanges(service: Department) -> dict[str, RpcHandler]:
     """Return the RPCs by which the node serves its department, and those that it hosts."""
     handlers: dict[str, RpcHandler] = {}
     for each in service.departments:
@@ -152,12 +152,12 @@ def _check_temporary_folder() -> None:
         ) from None
 
 
-def _assemble(node: Node, config: Config) -> Service:
+def _assemble(node: Node, config: Config) -> Department:
     shared = SharedServices(
         node=node,
         health=Health(node),
-        witnessed=Witnessed(node, config.witnesses),
-        tallies=Tallies(node) if config.console.enabled else None,
+        witnessed=WitnessClient(node, config.witnesses),
+        tallies=UsageStats(node) if config.console.enabled else None,
     )
     service = _assemble_department(shared, guest_config=None)
     service.guests = tuple(
@@ -167,7 +167,7 @@ def _assemble(node: Node, config: Config) -> Service:
     return service
 
 
-def _assemble_department(shared: SharedServices, *, guest_config: Config | None) -> Service:
+def _assemble_department(shared: SharedServices, *, guest_config: Config | None) -> Department:
     """Build the components of a hosted department, or of the node's own if there is no config."""
     node = shared.node
     config = guest_config or node.config
@@ -185,7 +185,7 @@ def _assemble_department(shared: SharedServices, *, guest_config: Config | None)
         return Spool(folder, bytes_max=config.limits.spool_bytes_max)
 
     made = partial(
-        Author,
+        RecordSigner,
         ledger_id=node.ledger_id,
         department=config.node.department,
         identity=identity,
@@ -195,11 +195,11 @@ def _assemble_department(shared: SharedServices, *, guest_config: Config | None)
     author, bulk_author = made(), made(valid_ms=BULK_VALID_MS)
     consumer = Consumer(node=node, author=author, vault=vault, spool=spool())
     retained = IdempotencyStore(folder / "retained", identity, node.alarms, node.clock.now_ms)
-    indexing = Indexing(node=node, author=author, vault=vault, folder=folder / "uses")
+    indexing = UsageIndexer(node=node, author=author, vault=vault, folder=folder / "uses")
     provider = Provider(
         node=node, author=author, sources=sources, vault=vault, spool=spool(), indexing=indexing
     )
-    return Service(
+    return Department(
         shared=shared,
         folder=guest_config,
         author=author,
@@ -208,7 +208,7 @@ def _assemble_department(shared: SharedServices, *, guest_config: Config | None)
         vault=vault,
         provider=provider,
         consumer=consumer,
-        retries=Retries(node, consumer, retained),
+        retries=IdempotentExchanges(node, consumer, retained),
         journal=journal,
         bulk_receipts=Bulk(
             node=node, author=bulk_author, journal=journal, side="r", tag_keys=provider.tag_keys
@@ -217,5 +217,5 @@ def _assemble_department(shared: SharedServices, *, guest_config: Config | None)
         approver=Approver(node=node, author=author),
         indexing=indexing,
         portals=Portals(node=node, author=author),
-        asking=PersonsQuestions(node=node, author=author, vault=vault, showing=provider.showing),
+        asking=Inquiries(node=node, author=author, vault=vault, showing=provider.showing),
     )

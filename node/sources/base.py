@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from contracts.catalogue import FieldType, Query, QueryRefused, SourceField, Value
 from node.errors import did_you_mean
-from node.sources.coercion import Misfit, tests_of, to_value
+from node.sources.coercion import CoercionError, tests_of, to_value
 from node.sources.locale_formats import Notation, TextColumns
 
 Row = tuple[Value, ...]
@@ -338,7 +338,7 @@ def checked(
             ]
             for place, before in zoned.items():
                 zoned[place] = _is_zoned(columns[place], whole[place], before)
-        except Misfit as error:
+        except CoercionError as error:
             where = position(values) if position else f"row {number + 1} of the answer"
             row = key(values) or _subject(columns, values) or ""
             raise SourceMisbehaved(f"{error} ({where})", told=str(error), row=row) from None
@@ -356,13 +356,15 @@ def checked(
 def _is_zoned(field: SourceField, moment: Value, before: bool | None) -> bool | None:
     """Return whether a column's times have a time zone. before: the same of the rows before.
 
-    Raises Misfit if only some of them have one, because no query can find both.
+    Raises CoercionError if only some of them have one, because no query can find both.
     """
     if moment is None:
         return before
     found = str(moment).endswith("+00:00")
     if before not in (None, found):
-        raise Misfit(f"{field.name} has times with and without a time zone; write all in one way")
+        raise CoercionError(
+            f"{field.name} has times with and without a time zone; write all in one way"
+        )
     return found
 
 

@@ -56,14 +56,14 @@ _FITTING = (
 """The field type for values of each type in Python. The first that fits counts."""
 
 
-class Misfit(ValueError):
+class CoercionError(ValueError):
     """A value does not fit its field's type. The text names field and remedy, not the value."""
 
 
 def to_value(
     field: SourceField, raw: object, written: Notation | TextColumns | None = None
 ) -> Value:
-    """Convert a source's value to the form in which it is sent. Raises Misfit.
+    """Convert a source's value to the form in which it is sent. Raises CoercionError.
 
     A blank text is an empty value, unless the field's type is text. written: the notation of
     numbers and dates in texts, or the object that finds it out; None if it is plain. A field of
@@ -85,10 +85,12 @@ def to_value(
                 locale_formats.check_plain(field, raw, written)
         return canonical(field, _PLAIN[field.type](raw))
     except locale_formats.Ambiguous as error:
-        raise Misfit(f"{field.name} can be read in two ways: {error}") from None
+        raise CoercionError(f"{field.name} can be read in two ways: {error}") from None
     except ValueError as error:
         advice = _advice(field.type, raw)
-        raise Misfit(f"{field.name} is published as {field.type}: {error}; {advice}") from None
+        raise CoercionError(
+            f"{field.name} is published as {field.type}: {error}; {advice}"
+        ) from None
 
 
 def _check_whole(field: SourceField, text: str) -> None:
@@ -99,7 +101,7 @@ def _check_whole(field: SourceField, text: str) -> None:
     found = _POWER.fullmatch(text.strip())
     digits = int(found[2]) + 1 if found else 0
     if found and digits >= ROUNDED_DIGITS and len(found[1] or ".") < digits:
-        raise Misfit(
+        raise CoercionError(
             f"{field.name} has a number that a spreadsheet rounded, as 1.2E+11, so its digits are "
             "lost here; in the original, give the column the format 0, and save that again "
             "(publish measurements as decimal)"

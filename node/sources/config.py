@@ -25,7 +25,7 @@ from node.sources.base import Notations, Source, Sources
 from node.sources.files import FileSource
 from node.sources.http import HttpSource
 from node.sources.locale_formats import Notation
-from node.sources.pagination import Paging
+from node.sources.pagination import Pagination
 from node.system.files import read_secret
 
 DELIMITER_BYTES_MAX = 4
@@ -165,7 +165,7 @@ def _http_source(name: str, settings: HttpSettings, base: Path) -> Source:
             token=_secret(name, settings.token_file, base),
             ca_file=None if settings.ca_file is None else str(base / settings.ca_file),
             columns=settings.columns,
-            paging=Paging(
+            paging=Pagination(
                 settings.rows,
                 settings.cursor,
                 settings.cursor_parameter,

@@ -158,7 +158,7 @@ class _Transport(httpx2.HTTPTransport):
             return super().handle_request(request)
 
 
-class PunctualClient(httpx2.Client):
+class DeadlineClient(httpx2.Client):
     """A client for any threads. Each of them calls `end_at` before a request."""
 
     def __init__(self, *, headers: Mapping[str, str], context: ssl.SSLContext) -> None:

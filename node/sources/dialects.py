@@ -619,17 +619,17 @@ def _moment_of(unix_s: Decimal) -> str:
 
 # The part of a query that the database judges, and the statement for it.
 #
-# Each condition becomes a `Test`. It passes every row that matches by the rules of `values`: texts
-# in each of their spellings, floats that are nearly equal, times of unknown zones that are a day
-# apart. If a column's type says too little, the gateway judges its condition alone. Every collation
-# treats equal texts as equal, so `=` and `in` use the column's own collation, and its index. Texts
-# are ordered by their bytes.
+# Each condition becomes a `Predicate`. It passes every row that matches by the rules of `values`:
+# texts in each of their spellings, floats that are nearly equal, times of unknown zones that are a
+# day apart. If a column's type says too little, the gateway judges its condition alone. Every
+# collation treats equal texts as equal, so `=` and `in` use the column's own collation, and its
+# index. Texts are ordered by their bytes.
 #
 # A value that does not fit its field may mean the requested one, as the number 37 in a column of
 # texts. So SQLite, which keeps such values, passes them all.
 
 
-class Test(NamedTuple):
+class Predicate(NamedTuple):
     """A test for a column. is_exact: whether every row that passes also matches.
 
     form: an operator, or `between` for pairs of values. With `+`, texts beyond ASCII pass as well.
@@ -642,13 +642,15 @@ class Test(NamedTuple):
     is_exact: bool = False
 
 
-def pushed(dialect: str, condition: Condition, column: str, kind: Kind, codec: str) -> Test | None:
+def pushed(
+    dialect: str, condition: Condition, column: str, kind: Kind, codec: str
+) -> Predicate | None:
     """Make the database's part of a condition, or None. codec: encoding of the database's texts."""
     operator = condition.operator
     values = condition.value if operator == "in" else (condition.value,)
     match condition.field.type:
         case "integer" if kind == "integer":
-            return Test(column, operator, values, is_exact=dialect != "sqlite")
+            return Predicate(column, operator, values, is_exact=dialect != "sqlite")
         case "integer" | "decimal" if kind in _FLOATS or (dialect, kind) == ("sqlite", "other"):
             return _between(operator, column, [near(Decimal(value)) for value in values])
         case "text" if kind not in (*_NUMBERS, *_FLOATS, *_MOMENTS, "date", "boolean"):
@@ -656,12 +658,12 @@ def pushed(dialect: str, condition: Condition, column: str, kind: Kind, codec: s
         case _ if dialect == "sqlite":  # it keeps other values as whatever they were inserted as
             return None
         case "integer" | "decimal" if kind in _NUMBERS:
-            return Test(column, operator, tuple(map(Decimal, values)), is_exact=True)
+            return Predicate(column, operator, tuple(map(Decimal, values)), is_exact=True)
         case "boolean" if kind == "boolean":
-            return Test(column, operator, values, is_exact=True)
+            return Predicate(column, operator, values, is_exact=True)
         case "date" if kind == "date":
             days = tuple(datetime.fromisoformat(value).date() for value in values)
-            return Test(column, operator, days, is_exact=True)
+            return Predicate(column, operator, days, is_exact=True)
         case "date" | "timestamp" if kind in _MOMENTS:
             return _moments(dialect, condition, column, kind, values)
     return None
@@ -669,7 +671,7 @@ def pushed(dialect: str, condition: Condition, column: str, kind: Kind, codec: s
 
 def _text(
     dialect: str, operator: str, column: str, kind: Kind, values: Sequence[str], codec: str
-) -> Test | None:
+) -> Predicate | None:
     is_known = dialect in ("sqlite", "postgresql", "mysql")
     is_shown = dialect == "postgresql" or (dialect == "sqlite" and kind == "other")
     if not codec or (kind in ("long", "uuid", "other") and not is_shown):
@@ -681,14 +683,16 @@ def _text(
         if dialect == "sqlite" and not values[0].isascii():  # a file in UTF-16 has another order
             return None
         written = [value for value in values if _is_written(value, codec)]
-        return Test(column, f"text {operator}+", tuple(written)) if is_known and written else None
+        return (
+            Predicate(column, f"text {operator}+", tuple(written)) if is_known and written else None
+        )
     if kind == "uuid" and all(_is_uuid(value) for value in values):
-        return Test(column, "in", tuple(values))
+        return Predicate(column, "in", tuple(values))
     spelled, is_complete = spellings(values)
     written = [value for value in spelled if _is_written(value, codec)]
     if is_complete:
-        return Test(column, f"{form}in", tuple(written))
-    return Test(column, f"{form}in+", tuple(written)) if is_known else None
+        return Predicate(column, f"{form}in", tuple(written))
+    return Predicate(column, f"{form}in+", tuple(written)) if is_known else None
 
 
 def _is_written(text: str, codec: str) -> bool:
@@ -707,19 +711,19 @@ def _is_uuid(text: str) -> bool:
         return False
 
 
-def _between(operator: str, column: str, around: Sequence[tuple[Any, Any]]) -> Test:
+def _between(operator: str, column: str, around: Sequence[tuple[Any, Any]]) -> Predicate:
     """Make a test in which each value stands for all that lie around it."""
     low, high = around[0]
     if operator in ("<", "<="):
-        return Test(column, "<=", (high,))
+        return Predicate(column, "<=", (high,))
     if operator in (">", ">="):
-        return Test(column, ">=", (low,))
-    return Test(column, "between", tuple(bound for pair in around for bound in pair))
+        return Predicate(column, ">=", (low,))
+    return Predicate(column, "between", tuple(bound for pair in around for bound in pair))
 
 
 def _moments(
     dialect: str, condition: Condition, column: str, kind: Kind, values: Sequence[str]
-) -> Test | None:
+) -> Predicate | None:
     moments = [datetime.fromisoformat(value) for value in values]
     zone = UTC if kind == "zoned" else None
     # MariaDB compares a TIMESTAMP in the session's time zone. Others may round the requested time.
@@ -731,7 +735,7 @@ def _moments(
         zone = None
     moments = [moment.replace(tzinfo=zone) for moment in moments]
     if is_exact:
-        return Test(column, condition.operator, tuple(moments), is_exact=True)
+        return Predicate(column, condition.operator, tuple(moments), is_exact=True)
     try:
         around = [(moment - DAY, moment + DAY) for moment in moments]
     except OverflowError:
@@ -739,7 +743,7 @@ def _moments(
     return _between(condition.operator, column, around)
 
 
-def values_of(tests: Iterable[Test]) -> dict[str, Any]:
+def values_of(tests: Iterable[Predicate]) -> dict[str, Any]:
     """Return the values for the parameters of a statement with these tests."""
     return {
         f"value_{place}_{number}": value
@@ -753,7 +757,7 @@ def statement(
     table: sqlalchemy.TableClause,
     chosen: Sequence[str],
     kinds: Mapping[str, Kind],
-    tests: Sequence[Test],
+    tests: Sequence[Predicate],
     *,
     order: Sequence[str] | None,
     is_cut: bool,

@@ -43,10 +43,10 @@ from node.sources.base import (
     found_column,
     needed,
 )
-from node.sources.coercion import Misfit, spellings, to_value
-from node.sources.deadline_client import PunctualClient
+from node.sources.coercion import CoercionError, spellings, to_value
+from node.sources.deadline_client import DeadlineClient
 from node.sources.locale_formats import LOOKED_S, TextColumns
-from node.sources.pagination import PAGED, Paging, Partial, notes, part
+from node.sources.pagination import PAGED, IncompleteResponse, Pagination, notes, part
 
 _PLAIN_ROW_BYTES = 4096
 """Bytes of JSON that a row may have on average, in addition to its content in the answer."""
@@ -196,7 +196,7 @@ class HttpSource(Source):
         token: Callable[[], str] | None = None,
         ca_file: str | None = None,
         columns: Mapping[str, str] | None = None,
-        paging: Paging = PAGED,
+        paging: Pagination = PAGED,
         filters: Collection[str] = (),
         notations: Notations = PLAIN,
     ) -> None:
@@ -216,7 +216,7 @@ class HttpSource(Source):
             if ca_file is None
             else ssl.create_default_context(cafile=ca_file)
         )
-        self._client = PunctualClient(headers=headers, context=context)
+        self._client = DeadlineClient(headers=headers, context=context)
         if token is not None:
             self._client.auth = _bearer(token)
 
@@ -305,7 +305,7 @@ class HttpSource(Source):
         """Yield so many rows, or fewer if the upstream does not send all of them."""
         size_bytes = _PLAIN_ROW_BYTES * rows * 10
         budget = _Budget(size_bytes, size_bytes, time.monotonic() + PROBE_S)
-        with suppress(Partial, httpx2.InvalidURL):
+        with suppress(IncompleteResponse, httpx2.InvalidURL):
             first, _ = self._taken([("limit", str(rows))], budget)
             yield from islice(self._pages(first, budget), rows)
 
@@ -405,7 +405,7 @@ class HttpSource(Source):
                 f"{self.name}: the query or the next page has no valid address: {error}",
                 told="the source cannot be asked so; a shorter query may help",
             ) from None
-        except Partial as error:
+        except IncompleteResponse as error:
             raise SourceMisbehaved(
                 f"{self.name}: the answer may not be complete: {error}",
                 told="the source may not have sent all rows; a narrower query may help",
@@ -477,7 +477,7 @@ class HttpSource(Source):
     ) -> Generator[dict[str, Any], None, tuple[_Page, int]]:
         """Yield the rows of all pages. Returns the last page and the number of all rows.
 
-        page: the first one. Raises Partial if an answer says that rows are missing.
+        page: the first one. Raises IncompleteResponse if an answer says that rows are missing.
         """
         address = page.address
         sent = address.params.multi_items()
@@ -497,14 +497,14 @@ class HttpSource(Source):
             address = httpx2.URL(following, params=[*following.params.multi_items(), *lacking])
             empty = 0 if page.rows else empty + 1
             if str(address) in asked or empty > EMPTY_PAGES_MAX:
-                raise Partial("its pages repeat each other")
+                raise IncompleteResponse("its pages repeat each other")
             try:
                 page = self._page(address, budget)
             except _NoRows as error:
                 if error.fault not in _UNTAKEN or not lacking:
                     raise
                 page, sent = self._page(following, budget), []  # its link has all that it takes
-        raise Partial(f"it has more than {PAGES_MAX} pages")
+        raise IncompleteResponse(f"it has more than {PAGES_MAX} pages")
 
     def _page(self, address: httpx2.URL, budget: _Budget) -> _Page:
         """Read a page of an answer, without `fields` if that may have emptied a column.
@@ -549,7 +549,7 @@ class HttpSource(Source):
         size = len(last.rows)
         may_stop = count - size < rows_asked <= count and size <= rows_asked
         if may_stop and not self._reaches_total(last, count, budget):
-            raise Partial(
+            raise IncompleteResponse(
                 f"it stopped at {rows_asked} rows without judging the conditions; name the "
                 'columns by which it filters, as filters = ["id"]'
             )
@@ -566,7 +566,7 @@ class HttpSource(Source):
         if may_send_more and self._sends_more(count, parameters, budget):
             return
         if is_often:
-            raise Partial(
+            raise IncompleteResponse(
                 f"{count} rows came, and nothing says whether there are more; {_cut(count)}"
             )
         with suppress(SourceUnavailable):  # it may limit how often it is asked
@@ -607,12 +607,12 @@ class HttpSource(Source):
         second = next(filter(is_second, (2, 1)), None)
         beyond = len(rows_at(_BEYOND, _BEYOND, 1)) if second else 0
         if beyond == count and count in _UNASKED:
-            raise Partial(f"{count} rows came, whatever the limit; {_cut(count)}")
+            raise IncompleteResponse(f"{count} rows came, whatever the limit; {_cut(count)}")
         if second and not beyond:
             again = self._rows_at(only.address, budget)
             is_same = again == only.rows if second == 1 else len(again) == count
             if is_same and is_second(second):
-                raise Partial(f"{count} rows came, and others follow; {_cut(count)}")
+                raise IncompleteResponse(f"{count} rows came, and others follow; {_cut(count)}")
         if beyond or count not in _UNASKED:
             self._habits.whole = count
 
@@ -638,12 +638,15 @@ class HttpSource(Source):
                     one = self._get(address.copy_set_param("limit", "1"), budget)
                     is_last = len(one.rows) == 1 and self._next(one, 1) is None
                     habits.ends_each = is_last and self._says_end(one, 1)
-                except (SourceMisbehaved, Partial):  # Partial: it says that others follow
+                except (
+                    SourceMisbehaved,
+                    IncompleteResponse,
+                ):  # Partial: it says that others follow
                     habits.ends_each = False
         return bool(habits.ends_each)
 
     def _says_end(self, page: _Page, count: int) -> bool:
-        """See `Paging.is_complete`. count: rows of all pages."""
+        """See `Pagination.is_complete`. count: rows of all pages."""
         status, headers = page.answer.status_code, page.answer.headers
         return self._paging.is_complete(
             status, page.content, headers, count=count, page=len(page.rows)
@@ -705,7 +708,9 @@ class HttpSource(Source):
         raise _NoRows(f"{self.name}: not a JSON array", fault="no array")
 
     def _next(self, page: _Page, count: int) -> httpx2.URL | None:
-        """Return the address of the next page, or None if this is the last. Raises Partial.
+        """Return the address of the next page, or None if this is the last.
+
+        Raises IncompleteResponse.
 
         count: rows of all pages so far.
         """
@@ -718,7 +723,7 @@ class HttpSource(Source):
             return page.address.copy_set_param(self._paging.cursor_parameter, cursor)
         following = page.address.join(cursor)
         if following.host != self._url.host:
-            raise Partial(f"its next page is at another host, {following.host}")
+            raise IncompleteResponse(f"its next page is at another host, {following.host}")
         # An upstream behind a proxy names the scheme and port that it has there, and no login.
         return following.copy_with(
             scheme=self._url.scheme, port=self._url.port, userinfo=self._url.userinfo
@@ -793,7 +798,7 @@ def _cut(count: int) -> str:
 def _begun(body: bytearray, rows: str | None, most: int) -> int:
     """Count the whole rows in an answer that was broken off, up to `most`.
 
-    rows: path of their array, as in `Paging`.
+    rows: path of their array, as in `Pagination`.
     """
     text = body.decode("utf-8", "replace")
     place = 0 if rows is None else text.find("[", text.find(f'"{rows.rpartition(".")[2]}"'))
@@ -848,7 +853,7 @@ def _guessed(values: Iterable[object], notations: Notations) -> FieldType | None
         try:
             for value in found:
                 to_value(field, value, notations.of(field))
-        except Misfit:
+        except CoercionError:
             continue
         return kind
     return None

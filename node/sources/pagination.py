@@ -1,7 +1,7 @@
 """The signs in an HTTP answer that more rows follow.
 
 Interfaces say it in many ways: by a link or cursor to the next page, by a total, by the number of
-pages, or not at all. The usual names are known here. `Paging` has the configured ones.
+pages, or not at all. The usual names are known here. `Pagination` has the configured ones.
 """
 
 import json
@@ -142,12 +142,12 @@ NO_HEADERS: Mapping[str, str] = {}
 _Note = tuple[str, str, Any]
 
 
-class Partial(Exception):
+class IncompleteResponse(Exception):
     """Rows may be missing from an answer. The text says why, and which setting helps."""
 
 
 @dataclass(frozen=True, slots=True)
-class Paging:
+class Pagination:
     """How an upstream divides its answers. Paths are names with dots between them.
 
     rows: path of the array of rows, if the answer is an object. cursor: path of the next page's
@@ -174,7 +174,7 @@ class Paging:
 
         count: rows of all pages so far. page: rows of this one. If the total is reached, the
         position after the last row says nothing, as in `{"total": 37, "next_offset": 37}`.
-        Raises Partial if the answer says that there is another page, but not where.
+        Raises IncompleteResponse if the answer says that there is another page, but not where.
         """
         signs = self._signs(content, headers)
         total = self.total_of(headers, content, page=page)
@@ -184,7 +184,9 @@ class Paging:
         if _meant(cursor):
             return str(cursor) if page or not is_all else None
         if link:
-            raise Partial(f'a link leads to more, and cursor = "{self.cursor}" is empty; remove it')
+            raise IncompleteResponse(
+                f'a link leads to more, and cursor = "{self.cursor}" is empty; remove it'
+            )
         has_cursor = any(path == self.cursor for path, _, _ in signs)
         unfollowed = None
         for path, name, value in signs:
@@ -198,9 +200,11 @@ class Paging:
             if not is_cursor or _CUT.fullmatch(_letters(path)):
                 unfollowed = path  # its value may repeat whom the query names
             else:
-                raise Partial(f"{path} says that there is more; {_followed(path)}")
+                raise IncompleteResponse(f"{path} says that there is more; {_followed(path)}")
         if unfollowed is not None:
-            raise Partial(f"{unfollowed} says that rows are missing; let url ask for more at once")
+            raise IncompleteResponse(
+                f"{unfollowed} says that rows are missing; let url ask for more at once"
+            )
         return None
 
     def total_of(
@@ -248,22 +252,22 @@ class Paging:
         """Return whether an upstream that names no next page says that all rows came.
 
         status: of the last page. count: rows of all pages. page: rows of the last one. Raises
-        Partial if rows are missing.
+        IncompleteResponse if rows are missing.
         """
         total = self.total_of(headers, content, page=page)
         if total is not None and total[0] > count:
-            raise Partial(
+            raise IncompleteResponse(
                 f"{count} of {total[0]} rows came, and no address of the others; if {total[1]} "
                 'counts something else, set total to the path of the right number, or to ""'
             )
         if total is not None and (total[0] == count or self.total):  # a smaller one counts others
             return True
         if self.total:
-            raise Partial(f'the answer has no number at total = "{self.total}"')
+            raise IncompleteResponse(f'the answer has no number at total = "{self.total}"')
         if self.page_rows is None and count > page:
             return True
         if status == 206 or (self.page_rows and page >= self.page_rows):
-            raise Partial(f"{page} rows came, and its answers have no more at most")
+            raise IncompleteResponse(f"{page} rows came, and its answers have no more at most")
         if self.page_rows is not None:
             return True
         signs = self._signs(content, headers)
@@ -274,13 +278,13 @@ class Paging:
             pages = _number(value) if _PAGES.fullmatch(name) else None
             is_only_page |= pages == 1
             if pages is not None and pages > 1:
-                raise Partial(
+                raise IncompleteResponse(
                     f"{path} is {value}, and no address of the next page came; set page_rows = 0 "
                     "if it always sends all rows"
                 )
             is_text = isinstance(value, str) and _number(value) is None and _meant(value)
             if is_text and _CURSOR.fullmatch(name):
-                raise Partial(
+                raise IncompleteResponse(
                     f"{path} may lead to more; set page_rows = 0 if it always sends all rows; else "
                     f"{_followed(path)}"
                 )
@@ -352,7 +356,7 @@ class Paging:
         return [(path, _letters(name), value) for path, (name, value) in found.items()]
 
 
-PAGED = Paging()
+PAGED = Pagination()
 
 
 def part(content: Any, path: str) -> Any:

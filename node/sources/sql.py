@@ -36,7 +36,7 @@ from node.sources.base import (
     named_row,
     needed,
 )
-from node.sources.dialects import Table, Test
+from node.sources.dialects import Predicate, Table
 from node.sources.locale_formats import TextColumns
 
 STATEMENTS_MAX = 128
@@ -197,7 +197,7 @@ class SqlSource(Source):
     def _read(
         self,
         table: Table,
-        tests: Sequence[Test],
+        tests: Sequence[Predicate],
         values: Mapping[str, Any],
         order: tuple[str, ...] | None,
         names: tuple[str, ...],
@@ -214,7 +214,7 @@ class SqlSource(Source):
         self,
         table: Table,
         names: tuple[str, ...],
-        tests: Sequence[Test],
+        tests: Sequence[Predicate],
         order: tuple[str, ...] | None,
         *,
         is_cut: bool,

@@ -34,7 +34,7 @@ LINES_A_MINUTE = 10
 """Limit of lines that one peer can cause in a minute."""
 
 
-class LineLimit:
+class LogRateLimiter:
     """A limit of the lines that each peer can cause, so that no member fills the disk with them."""
 
     def __init__(self) -> None:
@@ -51,7 +51,7 @@ class LineLimit:
         return left_out if lines < LINES_A_MINUTE else None
 
 
-class Unhindered(io.RawIOBase):
+class NonBlockingStream(io.RawIOBase):
     """A file to which writing takes no time and never fails. Safe from any thread.
 
     Invariant: `_busy` is True while lines wait or one is being written.
@@ -140,7 +140,7 @@ def _said_of(dropped: int) -> bytes:
 def unhindered(stream: TextIO | None) -> TextIO:
     """Wrap a stream of the process so that writes never wait. None: it was closed at the start."""
     descriptor = os.open(os.devnull, os.O_WRONLY) if stream is None else stream.fileno()
-    file = Unhindered(descriptor)
+    file = NonBlockingStream(descriptor)
     atexit.register(file.drain, END_S)
     return io.TextIOWrapper(  # type: ignore[type-var]
         file, encoding="utf-8", errors="backslashreplace", line_buffering=True

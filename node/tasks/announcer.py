@@ -9,7 +9,7 @@ from contracts.consortium import node as state_of
 from contracts.keys import NodeMove
 from contracts.state import View
 from node.config import Config
-from node.credentials.record_signer import Author, Draft
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.replica.ports import Rejected
 from node.runtime.node import Node
 
@@ -19,7 +19,7 @@ PAUSE_S, PAUSE_MAX_S = 10.0, 3_600.0
 log = structlog.get_logger("concordat")
 
 
-async def announce(node: Node, author: Author) -> None:
+async def announce(node: Node, author: RecordSigner) -> None:
     """Write the newest rules that this node knows, and `rpc.address`, unless they stand there.
 
     It waits until the ledger names this node. If the ledger refuses a record, it tries again
@@ -46,10 +46,10 @@ async def announce(node: Node, author: Author) -> None:
             pause_s = min(2 * pause_s, PAUSE_MAX_S)
 
 
-def _news(view: View, node_id: bytes, address: str, config: Config) -> Draft | None:
+def _news(view: View, node_id: bytes, address: str, config: Config) -> UnsignedRecord | None:
     """Return what the ledger does not know yet, or None. address: the one that it knows."""
     if supported_rules(view, node_id) != RULES_KNOWN:
-        return Draft("node.supports", NodeSupports(node_id, RULES_KNOWN), "node")
+        return UnsignedRecord("node.supports", NodeSupports(node_id, RULES_KNOWN), "node")
     if config.rpc.address not in {"", address}:
-        return Draft("node.move", NodeMove(node_id, config.rpc.address), "node")
+        return UnsignedRecord("node.move", NodeMove(node_id, config.rpc.address), "node")
     return None

@@ -20,13 +20,13 @@ from ledger.errors import Malformed
 from node.config import Config
 from node.errors import Unavailable
 from node.peers import PeerUnavailable, RpcError
-from node.replica.messages import PEER_MESSAGE, BlocksWanted, CertifiedBlocks
+from node.replica.messages import PEER_MESSAGE, BlocksRequest, CertifiedBlocks
 from node.runtime.node import Node
 from node.system.files import write_whole
 from node.system.periodic import run_periodically
 
 BLOCKS = "blocks"
-"""The method: takes `BlocksWanted`, returns `CertifiedBlocks`."""
+"""The method: takes `BlocksRequest`, returns `CertifiedBlocks`."""
 
 PAUSE_S = 5.0
 """Seconds between two rounds over all addresses, and before the first one."""
@@ -58,7 +58,7 @@ def addresses_outside(config: Config) -> dict[str, str]:
     return members | dict(config.peers)
 
 
-class Fetching:
+class BlockFetcher:
     """The service of blocks to members, and their fetching while no voter answers this node."""
 
     def __init__(self, node: Node) -> None:
@@ -72,7 +72,7 @@ class Fetching:
             wanted = PEER_MESSAGE.decode(body)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        if not isinstance(wanted, BlocksWanted):
+        if not isinstance(wanted, BlocksRequest):
             raise RpcError("malformed-request", "no question for blocks")
         answer = self._node.replica.blocks_for(sender, wanted)
         if answer is None:

@@ -5,23 +5,23 @@ from dataclasses import dataclass, field
 
 from audit.reports.anomalies import Alert
 from node.config import Config
-from node.credentials.record_signer import Author
+from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import Tokens
 from node.exchange.auto_approval import Approver
 from node.exchange.bulk import Bulk
 from node.exchange.bulk_journal import Journal
 from node.exchange.consumer import Consumer
-from node.exchange.idempotency import Retries
+from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.provider import Provider
 from node.exchange.vault import Vault
-from node.privacy.inquiries import PersonsQuestions
+from node.privacy.inquiries import Inquiries
 from node.privacy.portal_grants import Portals
-from node.privacy.usage_index import Indexing
+from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import Sources
 from node.tasks.health import Health
-from node.tasks.usage_stats import Rested, Tallies
-from node.tasks.witness_client import Witnessed
+from node.tasks.usage_stats import ThrottledCache, UsageStats
+from node.tasks.witness_client import WitnessClient
 
 
 @dataclass(slots=True, kw_only=True)
@@ -36,14 +36,14 @@ class SharedServices:
 
     node: Node
     health: Health
-    witnessed: Witnessed
-    tallies: Tallies | None
+    witnessed: WitnessClient
+    tallies: UsageStats | None
     reloading: asyncio.Lock = field(default_factory=asyncio.Lock)
-    alerts: Rested[list[Alert]] = field(default_factory=Rested)
+    alerts: ThrottledCache[list[Alert]] = field(default_factory=ThrottledCache)
 
 
 @dataclass(slots=True, kw_only=True)
-class Service:
+class Department:
     """The components that serve one department, assembled in `node.server`.
 
     Attributes:
@@ -56,21 +56,21 @@ class Service:
 
     shared: SharedServices
     folder: Config | None
-    author: Author
+    author: RecordSigner
     tokens: Tokens
     sources: Sources
     vault: Vault
     provider: Provider
     consumer: Consumer
-    retries: Retries
+    retries: IdempotentExchanges
     journal: Journal
     bulk_receipts: Bulk
     bulk_acknowledgements: Bulk
     approver: Approver
-    indexing: Indexing
+    indexing: UsageIndexer
     portals: Portals
-    asking: PersonsQuestions
-    guests: tuple["Service", ...] = ()
+    asking: Inquiries
+    guests: tuple["Department", ...] = ()
     signed_in: set[tuple[str, str]] = field(default_factory=set)
 
     @property
@@ -84,17 +84,17 @@ class Service:
         return self.shared.health
 
     @property
-    def witnessed(self) -> Witnessed:
+    def witnessed(self) -> WitnessClient:
         """The node's client for external witnesses."""
         return self.shared.witnessed
 
     @property
-    def tallies(self) -> Tallies | None:
+    def tallies(self) -> UsageStats | None:
         """The node's usage statistics, or None if the console is disabled."""
         return self.shared.tallies
 
     @property
-    def departments(self) -> tuple["Service", ...]:
+    def departments(self) -> tuple["Department", ...]:
         """The parts for each department that the node serves, its own first."""
         return (self, *self.guests)
 

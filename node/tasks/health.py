@@ -17,12 +17,12 @@ from contracts import consortium
 from contracts.consortium import RULES_KNOWN, next_rules, supported_rules
 from ledger.checkpoints import signatures_needed
 from ledger.types import NodeId
-from node.errors import Text, joined
-from node.peers import Missing
+from node.errors import LocalizedText, joined
+from node.peers import DialFailure
 from node.peers.dialer import OTHER_KEY
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from node.runtime.node import Node
 from node.runtime.peer_monitor import LATEST_S
 from node.system.periodic import run_periodically
@@ -48,7 +48,7 @@ LOOK_S = 10.0
 _ELSEWHERE = frozenset(
     {"peer-unreachable", "clock-apart", "clock-wrong", "ledger-ahead", "source-unfit"}
     | {"mail-unsent"}
-    | {standing.value for standing in Standing}
+    | {standing.value for standing in ReplicaStatus}
 )
 """Alarms that other checks report."""
 
@@ -58,7 +58,7 @@ VERSION = version("concordat-ledger")
 log = structlog.get_logger("concordat")
 
 
-_DIALLED = Missing(Text("it is being dialled"), Text("Wait some seconds."))
+_DIALLED = DialFailure(LocalizedText("it is being dialled"), LocalizedText("Wait some seconds."))
 
 
 class HealthAnswer(msgspec.Struct, frozen=True):
@@ -68,7 +68,7 @@ class HealthAnswer(msgspec.Struct, frozen=True):
     checks: list[HealthCheck]
 
 
-class Obstacle(NamedTuple):
+class NotReadyReason(NamedTuple):
     """An obstacle to having records certified. remedy: whole sentences."""
 
     text: str
@@ -140,15 +140,15 @@ class Health:
             return HealthCheck("ledger", "failed", *obstacle)
         key = node.identity.record_key
         if consortium.department_of_key(node.executed_view(), key) is None:
-            text = Text("this node's records are refused: its record key is revoked")
-            remedy = Text(
+            text = LocalizedText("this node's records are refused: its record key is revoked")
+            remedy = LocalizedText(
                 "If its next key counts already, stop the node, run `concordat-node record-key "
                 "use`, and start it. If not, `concordat-node record-key new --recover` draws one, "
                 "which another member hands in."
             )
             return HealthCheck("ledger", "failed", text, remedy)
         height = node.events.certified_height
-        text = Text("records are certified, up to block %(height)s so far", height=height)
+        text = LocalizedText("records are certified, up to block %(height)s so far", height=height)
         return HealthCheck("ledger", "ok", text)
 
     @property
@@ -187,29 +187,29 @@ class Health:
     def _version(self) -> HealthCheck:
         """Compare the rules that this version knows with those decided, and with other nodes."""
         node, view = self._node, self._node.executed_view()
-        text = Text(
+        text = LocalizedText(
             "%(version)s, which knows rules %(number)s",
             version=VERSION,
             number=RULES_KNOWN,
         )
-        remedy = Text("Install a newer version of Concordat, and start the node again.")
+        remedy = LocalizedText("Install a newer version of Concordat, and start the node again.")
         decided = next_rules(view)
         if decided is not None and decided.number > RULES_KNOWN:
-            text = Text(
+            text = LocalizedText(
                 "%(known)s; rules %(number)s are decided, and this node stops once they begin",
                 known=text,
                 number=decided.number,
             )
             return HealthCheck("version", "failed", text, remedy)
         if self._installed != VERSION:
-            text = Text(
+            text = LocalizedText(
                 "it runs version %(running)s, and %(installed)s is installed",
                 running=VERSION,
                 installed=self._installed,
             )
             return HealthCheck("version", "warning", text, "`systemctl restart concordat`")
         if why := node.replica.unusable_blocks:
-            text = Text(
+            text = LocalizedText(
                 "%(known)s; this node is behind, and cannot use the blocks that it gets: %(why)s",
                 known=text,
                 why=why,
@@ -217,14 +217,16 @@ class Health:
             return HealthCheck("version", "warning", text, remedy)
         newest = max((supported_rules(view, each) for each in node.replica.members), default=0)
         if newest > RULES_KNOWN:
-            text = Text("%(known)s; other nodes know %(number)s", known=text, number=newest)
+            text = LocalizedText(
+                "%(known)s; other nodes know %(number)s", known=text, number=newest
+            )
             return HealthCheck("version", "warning", text, remedy)
         return HealthCheck("version", "ok", text)
 
     def _maintenance(self) -> list[HealthCheck]:
         if not self._node.in_maintenance:
             return []
-        text = Text("apps are sent to other nodes, and this node does not lead")
+        text = LocalizedText("apps are sent to other nodes, and this node does not lead")
         return [HealthCheck("maintenance", "warning", text, "`concordat-node maintenance off`")]
 
     def _alarms(self) -> list[HealthCheck]:
@@ -237,8 +239,10 @@ class Health:
                 state: State = "failed" if code == "disk-unavailable" else "warning"
                 last: str = details[-1]
                 if len(details) > 1:
-                    last = Text("%(last)s (and %(more)s more)", last=last, more=len(details) - 1)
-                text = Text("%(code)s: %(detail)s", code=code, detail=last)
+                    last = LocalizedText(
+                        "%(last)s (and %(more)s more)", last=last, more=len(details) - 1
+                    )
+                text = LocalizedText("%(code)s: %(detail)s", code=code, detail=last)
                 found.append(HealthCheck("alarm", state, text, ALARMS[code].remedy))
         return found
 
@@ -247,7 +251,7 @@ class Health:
         unfit = self._node.alarms.of("source-unfit")
         if unfit:
             return HealthCheck("sources", "failed", " ".join(unfit), ALARMS["source-unfit"].remedy)
-        text = Text("%(count)s in order", count=len(self._node.config.sources))
+        text = LocalizedText("%(count)s in order", count=len(self._node.config.sources))
         return HealthCheck("sources", "ok", text)
 
     def _mail(self) -> list[HealthCheck]:
@@ -257,56 +261,64 @@ class Health:
             text = " ".join(unsent)
             return [HealthCheck("mail", "warning", text, ALARMS["mail-unsent"].remedy)]
         server = self._node.config.mail.server
-        text = Text("%(server)s takes mails", server=server)
+        text = LocalizedText("%(server)s takes mails", server=server)
         return [HealthCheck("mail", "ok", text)] if server else []
 
     # Readiness.
 
-    def obstacle(self) -> Obstacle | None:
+    def obstacle(self) -> NotReadyReason | None:
         """Return the obstacle to having a record certified, or None if there is none."""
         node = self._node
         if node.out_of_service is not None:
-            return Obstacle(node.out_of_service, _way_back(node.standing))
+            return NotReadyReason(node.out_of_service, _way_back(node.standing))
         if node.identity.node_id not in node.replica.members:
-            remedy = Text("Another member proposes its enrolment: `concordat consortium propose`.")
+            remedy = LocalizedText(
+                "Another member proposes its enrolment: `concordat consortium propose`."
+            )
             if any(peer.missing == OTHER_KEY for peer in self.peers):
-                remedy = Text("%(first)s %(then)s", first=remedy, then=_REPLACED)
-            text = Text("this node has to be admitted by the consortium, and to hear of it")
-            return Obstacle(text, remedy)
+                remedy = LocalizedText("%(first)s %(then)s", first=remedy, then=_REPLACED)
+            text = LocalizedText(
+                "this node has to be admitted by the consortium, and to hear of it"
+            )
+            return NotReadyReason(text, remedy)
         if node.replica.raft.leader is not None:
             return self._missing_signers()
         return self._missing_peers() or (
-            Obstacle(Text("voters have to answer what this node has promised"), _WAIT)
-            if node.standing is Standing.ASKING
-            else Obstacle(Text("an election is under way"), _WAIT)
+            NotReadyReason(
+                LocalizedText("voters have to answer what this node has promised"), _WAIT
+            )
+            if node.standing is ReplicaStatus.ASKING
+            else NotReadyReason(LocalizedText("an election is under way"), _WAIT)
         )
 
-    def _missing_peers(self) -> Obstacle | None:
+    def _missing_peers(self) -> NotReadyReason | None:
         """Return the connections that an election lacks, in either direction, or None."""
         node = self._node
         assert node.network is not None, "the node has been started"
         connected = len(node.network.connected)
         needed = len(node.tip().voters.voters) // 2
         if connected < needed:
-            remedy = Text("Do they run? The check `peers` of `concordat-node doctor` says more.")
+            remedy = LocalizedText(
+                "Do they run? The check `peers` of `concordat-node doctor` says more."
+            )
             if connected == 0 < node.events.height:
-                remedy = Text("%(first)s %(then)s", first=remedy, then=_REPLACED)
-            text = Text(
+                remedy = LocalizedText("%(first)s %(then)s", first=remedy, then=_REPLACED)
+            text = LocalizedText(
                 "to elect a leader this node has to reach %(needed)s of the other nodes, and "
                 "reaches %(count)s",
                 needed=needed,
                 count=connected,
             )
-            return Obstacle(text, remedy)
+            return NotReadyReason(text, remedy)
         if needed and not node.network.reached_by:
-            return Obstacle(
-                Text(
+            return NotReadyReason(
+                LocalizedText(
                     "this node reaches others, and none reaches it: the ledger names %(node)s, and "
                     "it listens on %(address)s",
                     node=self.named(node.identity.node_id),
                     address=node.config.rpc.listen,
                 ),
-                Text(
+                LocalizedText(
                     "If the department has a new node in this one's place, stop this one. If not, "
                     "correct rpc.listen, or let the firewall and anything that forwards that port "
                     "lead here."
@@ -314,7 +326,7 @@ class Health:
             )
         return None
 
-    def _missing_signers(self) -> Obstacle | None:
+    def _missing_signers(self) -> NotReadyReason | None:
         """Name the voters that certificates wait for while there is a leader, or return None.
 
         A leader has a majority of the voters. Genesis may require more signatures than that.
@@ -328,14 +340,14 @@ class Health:
             needed = signatures_needed(len(voters), lying_voters=lying_voters)
             away = [voter for voter in voters if voter not in reached]
             if len(voters) - len(away) < needed != signatures_needed(len(voters), lying_voters=0):
-                text = Text(
+                text = LocalizedText(
                     "%(needed)s of %(all)s voters have to sign; not reached: %(names)s",
                     needed=needed,
                     all=len(voters),
                     names=joined([self.named(voter) for voter in away]),
                 )
-                remedy = Text("Do they run? Their departments' operators see their logs.")
-                return Obstacle(text, remedy)
+                remedy = LocalizedText("Do they run? Their departments' operators see their logs.")
+                return NotReadyReason(text, remedy)
         return None
 
     def named(self, node_id: NodeId) -> str:
@@ -343,7 +355,7 @@ class Health:
         known = consortium.node(self._node.executed_view(), node_id)
         assert known is not None, "a member's node is in the state"
         address = self._node.config.peers.get(node_id.hex(), known.description.rpc_address)
-        return Text("%(who)s at %(address)s", who=known.department, address=address)
+        return LocalizedText("%(who)s at %(address)s", who=known.department, address=address)
 
 
 def _installed_version() -> str:
@@ -354,21 +366,23 @@ def _installed_version() -> str:
         return VERSION
 
 
-_REPLACED = Text(
+_REPLACED = LocalizedText(
     "If the consortium has replaced all nodes that this one knows, name a present one under "
     "[peers] in node.toml, and reload it: `concordat consortium status --json` at another member "
     "has its `node_id` and `rpc_address`."
 )
 
-_WAIT = Text("Wait some seconds. If it stays, see the node's log.")
+_WAIT = LocalizedText("Wait some seconds. If it stays, see the node's log.")
 
 
-def _way_back(standing: Standing) -> str:
+def _way_back(standing: ReplicaStatus) -> str:
     """Return the way back into service. A retired node's folder has nothing to renew."""
-    if standing is Standing.OUTDATED:
-        return Text("Install a newer version of Concordat, and start the node again.")
-    if standing is Standing.CONTINUED:
-        return Text("Stop the node, and run `concordat-node continue continuation.json`.")
-    if standing is Standing.RETIRED:
-        return Text("Enrol a new one with `concordat-node init` and `--join` in a new folder.")
-    return Text("Enrol a new one with `concordat-node replace-identity`.")
+    if standing is ReplicaStatus.OUTDATED:
+        return LocalizedText("Install a newer version of Concordat, and start the node again.")
+    if standing is ReplicaStatus.CONTINUED:
+        return LocalizedText("Stop the node, and run `concordat-node continue continuation.json`.")
+    if standing is ReplicaStatus.RETIRED:
+        return LocalizedText(
+            "Enrol a new one with `concordat-node init` and `--join` in a new folder."
+        )
+    return LocalizedText("Enrol a new one with `concordat-node replace-identity`.")

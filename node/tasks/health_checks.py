@@ -30,9 +30,9 @@ from node.config import Config
 from node.credentials.identity import load_genesis, load_identity, read_spent
 from node.credentials.tls_certificate import make_context, tls_files
 from node.credentials.tokens import Token, Tokens
-from node.errors import ConfigInvalid, IdentityInvalid, Text, joined
+from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, joined
 from node.exchange.vault import check_vault_there
-from node.peers import Missing
+from node.peers import DialFailure
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
 from node.runtime.peer_monitor import apart
@@ -100,7 +100,7 @@ def reported(name: str, checks: list[HealthCheck]) -> Iterator[None]:
 def listed(names: Sequence[str]) -> str:
     """Join names, and count those beyond NAMES_MAX."""
     text, more = joined(names[:NAMES_MAX]), len(names) - NAMES_MAX
-    return Text("%(names)s and %(more)s more", names=text, more=more) if more > 0 else text
+    return LocalizedText("%(names)s and %(more)s more", names=text, more=more) if more > 0 else text
 
 
 def local_checks(config: Config, *, now_ms: int) -> list[HealthCheck]:
@@ -127,12 +127,14 @@ def _keys(config: Config, _: int) -> HealthCheck:
         return HealthCheck(
             "keys",
             "failed",
-            Text("this node's key is spent (%(why)s): %(detail)s", why=standing, detail=detail),
+            LocalizedText(
+                "this node's key is spent (%(why)s): %(detail)s", why=standing, detail=detail
+            ),
             ALARMS[standing].remedy if standing in ALARMS else ALARMS["behind"].remedy,
         )
     node_id = load_identity(keys).node_id
     department = config.node.department
-    text = Text("node %(node)s of %(who)s", node=node_id.hex()[:16], who=department)
+    text = LocalizedText("node %(node)s of %(who)s", node=node_id.hex()[:16], who=department)
     for entry in load_genesis(config.path(config.node.genesis)).genesis.departments:
         if any(node.node_id == node_id for node in entry.nodes):
             if entry.department != department:
@@ -141,7 +143,9 @@ def _keys(config: Config, _: int) -> HealthCheck:
                     remedy="Is node.department right, and the folder of keys?",
                 )
             return HealthCheck("keys", "ok", text)
-    later = Text("%(node)s; not in the genesis, so it counts if a ballot admitted it", node=text)
+    later = LocalizedText(
+        "%(node)s; not in the genesis, so it counts if a ballot admitted it", node=text
+    )
     return HealthCheck("keys", "ok", later)
 
 
@@ -169,17 +173,19 @@ def _certificate(config: Config, now_ms: int) -> HealthCheck:
     """Raises ConfigInvalid."""
     until_ms = certificate_until_ms(config)
     if until_ms is None:
-        text = Text("none: apps use plain HTTP, or a proxy has it")
+        text = LocalizedText("none: apps use plain HTTP, or a proxy has it")
         return HealthCheck("certificate", "ok", text)
     name, until = config.http.tls_certificate, day(until_ms)
-    remedy = Text("Renew %(file)s. The node notices the new file by itself.", file=name)
+    remedy = LocalizedText("Renew %(file)s. The node notices the new file by itself.", file=name)
     if until_ms <= now_ms:
-        text = Text("%(file)s expired on %(day)s: apps refuse to connect", file=name, day=until)
+        text = LocalizedText(
+            "%(file)s expired on %(day)s: apps refuse to connect", file=name, day=until
+        )
         return HealthCheck("certificate", "failed", text, remedy)
     if until_ms <= now_ms + EXPIRES_SOON_MS:
-        text = Text("%(file)s expires on %(day)s", file=name, day=until)
+        text = LocalizedText("%(file)s expires on %(day)s", file=name, day=until)
         return HealthCheck("certificate", "warning", text, remedy)
-    text = Text("%(file)s is valid until %(day)s", file=name, day=until)
+    text = LocalizedText("%(file)s is valid until %(day)s", file=name, day=until)
     return HealthCheck("certificate", "ok", text)
 
 
@@ -194,7 +200,7 @@ def _tokens(config: Config, now_ms: int) -> HealthCheck:
     soon = [each for each in tokens if each.expires_at_ms <= now_ms + EXPIRES_SOON_MS]
     if soon:
         first = soon[0]
-        remedy = Text(
+        remedy = LocalizedText(
             "`concordat-node token revoke %(name)s` removes it. If it is still needed, "
             "`concordat-node token add %(name)s --role %(role)s` then makes a new one for its app.",
             name=quote(first.name),
@@ -202,18 +208,20 @@ def _tokens(config: Config, now_ms: int) -> HealthCheck:
         )
         if expired:
             names = listed([each.name for each in expired])
-            text = Text("expired, and refused: %(names)s", names=names)
+            text = LocalizedText("expired, and refused: %(names)s", names=names)
             return HealthCheck("tokens", "failed", text, remedy)
         ends = [
-            Text("%(name)s on %(day)s", name=each.name, day=day(each.expires_at_ms))
+            LocalizedText("%(name)s on %(day)s", name=each.name, day=day(each.expires_at_ms))
             for each in soon
         ]
-        text = Text("expires soon: %(names)s", names=listed(ends))
+        text = LocalizedText("expires soon: %(names)s", names=listed(ends))
         return HealthCheck("tokens", "warning", text, remedy)
     if not tokens:
-        return HealthCheck("tokens", "ok", Text("there are none: no app can use this node yet"))
+        return HealthCheck(
+            "tokens", "ok", LocalizedText("there are none: no app can use this node yet")
+        )
     until = day(tokens[0].expires_at_ms)
-    text = Text("%(count)s; the first expires on %(day)s", count=len(tokens), day=until)
+    text = LocalizedText("%(count)s; the first expires on %(day)s", count=len(tokens), day=until)
     return HealthCheck("tokens", "ok", text)
 
 
@@ -232,7 +240,7 @@ BACKUP_OLD_MS = 3 * DAY_MS
 """Age of the last backup from which the check warns."""
 
 
-_BACK_UP = Text("Run `concordat-node backup FILE` now, and have it run each day.")
+_BACK_UP = LocalizedText("Run `concordat-node backup FILE` now, and have it run each day.")
 
 
 def backup_ms(config: Config) -> int | None:
@@ -246,8 +254,8 @@ def backup_ms(config: Config) -> int | None:
 def _backup(config: Config, now_ms: int) -> HealthCheck:
     made_ms = backup_ms(config)
     if made_ms is None:
-        return HealthCheck("backup", "warning", Text("none has been made yet"), _BACK_UP)
-    text = Text("the last one was made on %(day)s", day=day(made_ms))
+        return HealthCheck("backup", "warning", LocalizedText("none has been made yet"), _BACK_UP)
+    text = LocalizedText("the last one was made on %(day)s", day=day(made_ms))
     if now_ms - made_ms < BACKUP_OLD_MS:
         return HealthCheck("backup", "ok", text)
     return HealthCheck("backup", "warning", text, _BACK_UP)
@@ -265,7 +273,7 @@ class PeerState:
 
     department: str
     address: str
-    missing: Missing | None
+    missing: DialFailure | None
     apart_ms: int = 0
 
 
@@ -274,15 +282,17 @@ def peers_check(peers: Sequence[PeerState]) -> HealthCheck:
     departments = sorted({peer.department for peer in peers})
     here = sorted({peer.department for peer in peers if peer.missing is None})
     if not peers:
-        return HealthCheck("peers", "ok", Text("this node is the only one"))
+        return HealthCheck("peers", "ok", LocalizedText("this node is the only one"))
     missing = [(peer, peer.missing) for peer in peers if peer.missing is not None]
     if not missing:
-        return HealthCheck("peers", "ok", Text("connected: %(names)s", names=listed(here)))
+        return HealthCheck("peers", "ok", LocalizedText("connected: %(names)s", names=listed(here)))
     faults = [
-        Text("%(who)s at %(address)s: %(why)s", who=peer.department, address=peer.address, why=why)
+        LocalizedText(
+            "%(who)s at %(address)s: %(why)s", who=peer.department, address=peer.address, why=why
+        )
         for peer, (why, _) in missing
     ]
-    text = Text(
+    text = LocalizedText(
         "%(count)s of %(all)s other departments connected. Not connected: %(names)s",
         count=len(here),
         all=len(departments),
@@ -297,16 +307,16 @@ def clocks_check(
 ) -> HealthCheck:
     """Check the clocks. own_apart_ms: lead of this node's clock over most others, or 0."""
     if own_apart_ms:
-        text = Text(
+        text = LocalizedText(
             "this machine's clock is %(apart)s those of most other nodes", apart=apart(own_apart_ms)
         )
-        remedy = Text(
+        remedy = LocalizedText(
             "Set it: `chronyc makestep`, or install chrony, which keeps it right. Until then this "
             "node's records may be refused."
         )
         return HealthCheck("clocks", "failed", text, remedy)
     wrong = [
-        Text(
+        LocalizedText(
             "%(who)s's clock is %(apart)s this machine's",
             who=peer.department,
             apart=apart(peer.apart_ms),
@@ -315,14 +325,14 @@ def clocks_check(
         if peer.apart_ms
     ]
     if wrong:
-        remedy = Text(
+        remedy = LocalizedText(
             "Compare both with a time server. Tell that department's operator to set the clock."
         )
         return HealthCheck("clocks", "warning", listed(wrong), remedy)
     if all(peer.missing is not None for peer in peers):
-        return HealthCheck("clocks", "ok", Text("no other node is there to compare with"))
+        return HealthCheck("clocks", "ok", LocalizedText("no other node is there to compare with"))
     within = f"{tolerance_ms / 1000:g}"
-    text = Text("within %(seconds)s s of the other nodes'", seconds=within)
+    text = LocalizedText("within %(seconds)s s of the other nodes'", seconds=within)
     return HealthCheck("clocks", "ok", text)
 
 
@@ -342,7 +352,7 @@ NOTES_MAX = 56
 FULL_SOON_MS = 30 * DAY_MS
 """Time before a disk is full from which the check warns. It fails a tenth of that before."""
 
-_ROOM = Text(
+_ROOM = LocalizedText(
     "Make room, or give the node a larger disk. A node whose disk is full stops, and starts again "
     "once there is room."
 )
@@ -431,14 +441,16 @@ def _disk(config: Config, now_ms: int) -> HealthCheck:
             states.append("warning")
         else:
             states.append("ok")
-        text = Text(
+        text = LocalizedText(
             "%(free)s of %(size)s are free at %(folder)s",
             free=_size(disk.free_bytes),
             size=_size(disk.size_bytes),
             folder=disk.folder,
         )
         if until_ms:
-            text = Text("%(free)s, enough until about %(day)s", free=text, day=day(until_ms))
+            text = LocalizedText(
+                "%(free)s, enough until about %(day)s", free=text, day=day(until_ms)
+            )
         texts.append(text)
     state = worst(states)
     return HealthCheck("disk", state, joined(texts), "" if state == "ok" else _ROOM)

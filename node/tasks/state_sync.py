@@ -24,7 +24,7 @@ from ledger.store_keys import after
 from node.config import Config
 from node.credentials.identity import load_genesis, load_identity
 from node.peers import PeerLimits, PeerUnavailable, RpcError
-from node.peers.dialer import Names
+from node.peers.dialer import Resolver
 from node.peers.frames import Hello
 from node.peers.handshake import SOFTWARE
 from node.peers.one_shot import ask_stranger
@@ -33,10 +33,10 @@ from node.replica.state_sync import (
     OFFER,
     ROWS,
     ROWS_WANTED,
-    Joining,
     Row,
-    RowsWanted,
+    RowsRequest,
     StateSource,
+    StateSync,
     check_offer,
     clear,
 )
@@ -49,7 +49,7 @@ from node.system.threads import in_thread
 from node.tasks.block_sync import addresses_outside
 
 OFFERED, ROWS_OF = "state", "state-rows"
-"""The methods: the first takes nothing and returns an `Offer`, the second takes `RowsWanted`."""
+"""The methods: the first takes nothing and returns an `Offer`, the second takes `RowsRequest`."""
 
 NOBODY = ""
 """Instead of a member's address: remove the copied state, and execute every block."""
@@ -96,7 +96,7 @@ class _Served:
         return now_s - self.used_s > KEPT_S or now_s - self.opened_s > HELD_S
 
 
-class States:
+class SnapshotServer:
     """The service of states. All new nodes get the same one, and one answer is made at a time."""
 
     def __init__(self, node: Node) -> None:
@@ -282,7 +282,7 @@ class _Newcomer:
         self._identity = load_identity(config.path(config.node.keys))
         self._genesis = load_genesis(config.path(config.node.genesis))
         self._store = store
-        self._names = Names()
+        self._names = Resolver()
 
     async def join(self, giver: str | None) -> None:
         """Copy the state of one member after the other, the `giver` first, until one is whole.
@@ -324,11 +324,11 @@ class _Newcomer:
         if header.height <= self._last_entry():
             raise RpcError("busy", "this node has a longer log")
         buffer = WriteBuffer(self._store, last_batch_number=self._store.batch_number)
-        joining = Joining(self._genesis, buffer, offer, verify)
+        joining = StateSync(self._genesis, buffer, offer, verify)
         await in_thread(self._clear, buffer, True)
 
         async def rows(after: bytes) -> tuple[Row, ...]:
-            wanted = encode(RowsWanted(header.height, after))
+            wanted = encode(RowsRequest(header.height, after))
             return ROWS.decode(await self._ask(address, ROWS_OF, wanted))
 
         await _in_turn(rows, lambda found: self._take(joining, buffer, found))
@@ -344,7 +344,7 @@ class _Newcomer:
         entries = self._store.scan(store_keys.ENTRY, after(store_keys.ENTRY), reverse=True)
         return next((store_keys.read_number(key[1:]) for key, _ in entries), 0)
 
-    def _take(self, joining: Joining, buffer: WriteBuffer, rows: tuple[Row, ...]) -> None:
+    def _take(self, joining: StateSync, buffer: WriteBuffer, rows: tuple[Row, ...]) -> None:
         more = joining.take(rows)
         if not more or buffer.gathered_bytes >= GATHERED_BYTES:
             self._write(buffer)

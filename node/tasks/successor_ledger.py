@@ -18,7 +18,7 @@ from ledger.genesis import GENESIS_FILE_BYTES_MAX, GenesisFile, parse_genesis_fi
 from node.peers import RpcError
 from node.peers.rpc import PeerUnavailable, RpcHandler, whole
 from node.replica.errors import NodeError
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from node.runtime.node import CONTINUATION, Node
 from node.system.files import write_whole
 from node.system.periodic import DONE, run_periodically
@@ -60,7 +60,7 @@ async def watch_continuation(node: Node) -> None:
 
 
 async def _poll(node: Node) -> float | None:
-    if node.standing.is_final and (node.standing is not Standing.CONTINUED or _is_kept(node)):
+    if node.standing.is_final and (node.standing is not ReplicaStatus.CONTINUED or _is_kept(node)):
         return DONE
     for peer in sorted(node.continued_by):
         try:

@@ -49,9 +49,9 @@ from audit.reports.usage_stats import (
     GrantUse,
     NewCounts,
     Purpose,
-    Tallier,
     Usage,
     UsageAt,
+    UsageCounter,
     Use,
     day_of,
 )
@@ -73,7 +73,7 @@ from ledger.store_keys import (
     read_number,
 )
 from ledger.types import LeafIndex
-from node.errors import NotCounted, Unavailable
+from node.errors import StatsNotReady, Unavailable
 from node.replica.ports import StoreReader
 from node.runtime.node import Node
 from node.storage.leveldb import LevelStore, StateView
@@ -106,7 +106,8 @@ CODES_MAX = 100
 """Limit of the codes that are counted apart for each provider. It can write any text as a code."""
 
 REST = 3
-"""A node that is behind rests this many times as long as it has counted. So does `Rested`."""
+"""A node that is behind rests this many times as long as it has counted. So does `ThrottledCache`.
+"""
 
 USES_MAX = 2_000
 """Limit of the lines in an answer about a period. Providers share it, because they write the
@@ -391,10 +392,10 @@ class TallyReader:
                 db.execute("BEGIN")
                 yield db
         except sqlite3.DatabaseError as error:
-            raise NotCounted(f"this node has not counted yet who reads data: {error}") from None
+            raise StatsNotReady(f"this node has not counted yet who reads data: {error}") from None
 
 
-class Rested(Generic[Result]):
+class ThrottledCache(Generic[Result]):
     """A value that may take long to find. However many want it, that takes one thread a part of its
     time: it is found anew only after a rest of `REST` times as long."""
 
@@ -420,7 +421,7 @@ class Rested(Generic[Result]):
         return self._known[0]
 
 
-class Tallies(TallyReader):
+class UsageStats(TallyReader):
     """The tallies of a running node: it counts, and answers questions."""
 
     def __init__(self, node: Node) -> None:
@@ -529,7 +530,7 @@ class TallyFile:
         snapshot = store.snapshot()
         try:
             newest_ms = parse_block_header(read_leaf(snapshot.get, last)).time_ms
-            tallier = Tallier(*_lookups(snapshot, self._grants, self._fields))
+            tallier = UsageCounter(*_lookups(snapshot, self._grants, self._fields))
             reached = _counted(snapshot, tallier, first, last)
             counted = tallier.take()
             changed = [_row_of(StateView(snapshot), each) for each in sorted(counted.grants)]
@@ -703,7 +704,7 @@ def _lookups(
     Callable[[bytes], int | None],
     Callable[[bytes, int], tuple[str, ...]],
 ]:
-    """Return the functions by which a `Tallier` finds grants, times of records, and fields."""
+    """Return the functions by which a `UsageCounter` finds grants, times of records, and fields."""
     view = StateView(reader)
 
     def line_of(grant_id: bytes) -> GrantNames | None:
@@ -734,10 +735,12 @@ def _lookups(
 
 
 _COUNTED = tuple(map(str.encode, COUNTED))
-"""Parts of the records that `Tallier` counts. It ignores others that have one by chance."""
+"""Parts of the records that `UsageCounter` counts. It ignores others that have one by chance."""
 
 
-def _counted(reader: StoreReader, tallier: Tallier, first: int, last: int) -> BlockHeader | None:
+def _counted(
+    reader: StoreReader, tallier: UsageCounter, first: int, last: int
+) -> BlockHeader | None:
     """Count the blocks from leaf `first` on, up to the header at leaf `last` or the step's limit.
 
     Returns the header of the last counted block, or None if the next one is not held yet.

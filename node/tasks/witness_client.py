@@ -64,7 +64,7 @@ class _Cosigned:
     at_ms: int
 
 
-class Witnessed:
+class WitnessClient:
     """The work that asks witnesses, and the newest note that they cosigned.
 
     witnesses: their keys by URL.

@@ -17,7 +17,15 @@ from audit.proofs import format as files
 from contracts.catalogue import parse_dataset
 from contracts.consortium import Member
 from contracts.exchanges import Receipt, ReceiptLine, Receipts
-from contracts.grants import Act, Emergency, Grant, Pending, Review, Status, parse_grant
+from contracts.grants import (
+    Emergency,
+    Grant,
+    GrantEvent,
+    PendingVersion,
+    Review,
+    Status,
+    parse_grant,
+)
 from contracts.limits import Counts, Hours, Limits, Rate
 from contracts.state import dataset_key, datasets_list, department_key, grant_key, held_list
 from ledger import store_keys
@@ -29,7 +37,7 @@ from ledger.tree import EMPTY_LIST
 
 CITY, GRANTED, _ = golden_branch()
 CONSORTIUM = CITY.consortium
-ACT = Act(3, START_MS, "health", "tester")
+ACT = GrantEvent(3, START_MS, "health", "tester")
 
 
 def stored(key: bytes) -> bytes:
@@ -46,7 +54,9 @@ def full_grant() -> Grant:
         value,
         request=request,
         co_approvers=("transport",),
-        pending=Pending(2, request, "closed", ("water",), "in-review", ("health",), ACT, START_MS),
+        pending=PendingVersion(
+            2, request, "closed", ("water",), "in-review", ("health",), ACT, START_MS
+        ),
         emergency=Emergency("a flood", ACT, START_MS, Review("justified", "it was", ACT)),
     )
 

@@ -15,7 +15,7 @@ from attacks.world import (
     verified,
 )
 from audit.sources.directory import DirectorySource
-from audit.verify.verifier import Audit
+from audit.verify.verifier import Verifier
 from contracts.grants import parse_grant
 from ledger import store_keys
 from ledger.codec import encode
@@ -97,7 +97,7 @@ def damages_a_file(world: World) -> set[str]:
         data = path.read_bytes()
         path.write_bytes(flipped(data, len(data) // 2))
         with DirectorySource(store) as source:
-            return {each.code for each in Audit(world.branch.genesis, source).run().findings}
+            return {each.code for each in Verifier(world.branch.genesis, source).run().findings}
 
 
 @attack("operator", "shorter ledger", "ledger-shorter", "the remembered checkpoint's note")

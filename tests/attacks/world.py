@@ -16,7 +16,7 @@ from audit.evidence.statements import Statements, signatories_of
 from audit.proofs.build import Prover
 from audit.proofs.check import check_proof
 from audit.reports.reconciliation import reconcile
-from audit.verify.verifier import Audit
+from audit.verify.verifier import Verifier
 from contracts import exchanges as forms
 from contracts.grants import GrantApprove, GrantDecision
 from contracts.limits import Limits
@@ -118,7 +118,7 @@ def acknowledge(world: World, receipt_record: bytes, numbers: range, **changes: 
 
 def verified(branch: Branch, seen: Checkpoint | None = None) -> set[str]:
     """Codes of findings, with the refusal's code where a record was refused."""
-    report = Audit(branch.genesis, branch, remembered=seen).run()
+    report = Verifier(branch.genesis, branch, remembered=seen).run()
     codes = {finding.code for finding in report.findings}
     for finding in report.findings:
         if finding.code == "record-refused":

@@ -30,10 +30,10 @@ from contracts.grants import GrantRequest, grant
 from contracts.limits import Limits
 from node.admin.dev import _put
 from node.config import load_config
-from node.exchange.consumer import Wanted
+from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.server.wiring import running
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 PROVIDER, APPROVER, CONSUMER = NAMES[:3]
 ROWS, ROW_BYTES = 3_000, 8_192
@@ -68,7 +68,7 @@ def prepare(cluster: Cluster) -> None:
 class Watched:
     """The consumer's network. arrivals: the time of each chunk of the last call."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Department) -> None:
         network = service.node.network
         assert network is not None
         self._call = network.call
@@ -82,7 +82,7 @@ class Watched:
             yield chunk
 
 
-async def granted(cluster: Cluster, service: Service, number: int) -> bytes:
+async def granted(cluster: Cluster, service: Department, number: int) -> bytes:
     """Get a grant that both deciders have approved, and wait until the consumer's node knows."""
     now_ms = service.node.clock.now_ms()
     body = GrantRequest(
@@ -106,7 +106,7 @@ async def granted(cluster: Cluster, service: Service, number: int) -> bytes:
     return grant_id
 
 
-async def until(service: Service, grant_id: bytes, status: str) -> float:
+async def until(service: Department, grant_id: bytes, status: str) -> float:
     """Wait until the consumer's node holds that status certified. Returns the monotonic time."""
     async for _ in service.node.events.heights(-1, certified=True):
         known = grant(service.node.view(), grant_id)
@@ -118,13 +118,13 @@ async def until(service: Service, grant_id: bytes, status: str) -> float:
 
 
 async def one(
-    cluster: Cluster, service: Service, watched: Watched, number: int, pause_s_max: float
+    cluster: Cluster, service: Department, watched: Watched, number: int, pause_s_max: float
 ) -> float:
     """Run one round. Returns the milliseconds from certificate to last chunk, at least 0."""
     chance = random.Random(number)
     grant_id = await granted(cluster, service, number)
     watched.arrivals.clear()
-    wanted = Wanted(grant_id, PURPOSE, "case", {"all": True}, None, "bench")
+    wanted = DataRequest(grant_id, PURPOSE, "case", {"all": True}, None, "bench")
     exchange = asyncio.ensure_future(service.consumer.exchange(wanted, timeout_s=60.0))
     while len(watched.arrivals) < 2 + chance.randrange(30) and not exchange.done():
         await asyncio.sleep(0.001)

@@ -43,7 +43,7 @@ from audit.sources.spill_store import ScratchFolder  # noqa: E402
 from audit.verify.replay import Replay  # noqa: E402
 from audit.verify.segment_reader import _segments  # noqa: E402
 from audit.verify.segments import Leaf, judge_segment, reread  # noqa: E402
-from audit.verify.verifier import Audit, Level  # noqa: E402
+from audit.verify.verifier import Level, Verifier  # noqa: E402
 from audit.verify.workers import Cores  # noqa: E402
 from contracts import (
     exchanges,
@@ -260,7 +260,7 @@ def verified(disk: Disk, level: Level, processes: int) -> tuple[float, float]:
     used = Used()
     with Cores(processes) as judge, ScratchFolder() as scratch:
         genesis = bench_consortium().genesis_file
-        report = Audit(genesis, disk, level=level, judge=judge, scratch=scratch).run()
+        report = Verifier(genesis, disk, level=level, judge=judge, scratch=scratch).run()
     assert report.holds, report.findings[:3]
     return used.since()
 
@@ -308,7 +308,7 @@ def kinds(disk: Disk) -> dict[str, tuple[int, float]]:
         return refusal
 
     BlockExecution.judge = timed
-    Audit(bench_consortium().genesis_file, disk).run()
+    Verifier(bench_consortium().genesis_file, disk).run()
     BlockExecution.judge = judge
     return {kind: (len(times), sorted(times)[len(times) // 2]) for kind, times in spent.items()}
 

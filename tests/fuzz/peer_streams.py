@@ -15,7 +15,7 @@ from ledger.errors import Malformed
 from node.peers import frames
 from node.peers.frames import FrameType, frame, frame_of, read_frame
 from node.peers.rpc import PeerUnavailable, RpcClient, RpcError, RpcHandler, RpcServer
-from node.replica.messages import PEER_MESSAGE, CertificateNews, Forward
+from node.replica.messages import PEER_MESSAGE, CertificateAnnouncement, Forward
 
 ZERO = bytes(32)
 
@@ -68,7 +68,7 @@ def samples() -> Iterator[bytes]:
     yield frame(FrameType.PING) * 2
     yield frame_of(FrameType.MESSAGE, raft.Append(1, 0, 0, (entry,), 0))
     yield frame_of(FrameType.MESSAGE, Forward((b"record",)))
-    yield frame_of(FrameType.MESSAGE, CertificateNews(b"certificate"))
+    yield frame_of(FrameType.MESSAGE, CertificateAnnouncement(b"certificate"))
     request = frame_of(FrameType.REQUEST, frames.Request(1, "echo", b"abc"))
     yield request + frame_of(FrameType.CANCEL, frames.Ended(1))
     yield request + frame_of(FrameType.REQUEST, frames.Request(2, "refuse", b""))

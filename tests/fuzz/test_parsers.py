@@ -33,12 +33,12 @@ from node.exchange.spool import (
     ANSWER,
     RELEASE_HEAD,
     RESUME,
-    Answer,
+    Chunk,
     ReleaseHead,
     Resume,
 )
 from node.peers import frames
-from node.privacy.access_log import SHOWN, TOLD_ANSWER, TOLD_WANTED, Told, ToldWanted
+from node.privacy.access_log import SHOWN, TOLD_ANSWER, TOLD_WANTED, UseDetails, UseDetailsRequest
 from node.replica.messages import PEER_MESSAGE, Forward
 
 CONSORTIUM = Consortium()
@@ -81,9 +81,9 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
     "exchange request": (exchanges.parse_request, b""),
     "question about a person": (
         TOLD_WANTED.decode,
-        encode(ToldWanted("housing", "a.b.c", (ZERO,))),
+        encode(UseDetailsRequest("housing", "a.b.c", (ZERO,))),
     ),
-    "answer about a person": (TOLD_ANSWER.decode, encode((Told("A-17", True, False), None))),
+    "answer about a person": (TOLD_ANSWER.decode, encode((UseDetails("A-17", True, False), None))),
     "uses of a person's data": (
         SHOWN.decode,
         encode(ShownUses(5, ProvenUses(ZERO, (), StateProof((), None)), ("ada",), ((),))),
@@ -96,7 +96,7 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
         parse_opening,
         Opening(ZERO.hex(), ZERO.hex(), [ZERO.hex()], Asked(["a"], "{}", ZERO.hex(), {})).to_line(),
     ),
-    "answer": (ANSWER.decode, encode(Answer(("a",), (("x",), (1,), (None,))))),
+    "answer": (ANSWER.decode, encode(Chunk(("a",), (("x",), (1,), (None,))))),
     "release": (RELEASE_HEAD.decode, encode(ReleaseHead(ZERO, b"i", ZERO, (ZERO,), None))),
     "resumption": (RESUME.decode, encode(Resume(ZERO, 1))),
     "peer message": (PEER_MESSAGE.decode, encode(Forward((RECORD.to_bytes(),)))),

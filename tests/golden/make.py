@@ -48,7 +48,7 @@ from support.in_process_cluster import found_here, recovery_of  # noqa: E402
 from vectors.proof_files import golden_proofs, golden_shown  # noqa: E402
 
 from contracts.state_machine import ExecutedBlock  # noqa: E402
-from ledger.blocks import Step  # noqa: E402
+from ledger.blocks import ConfigChange  # noqa: E402
 from ledger.genesis import Setting  # noqa: E402
 from ledger.records import Record  # noqa: E402
 
@@ -135,10 +135,10 @@ class Noted(Council):
     """A stage that notes its blocks: time, configuration step and records."""
 
     def __init__(self) -> None:
-        self.blocks: list[tuple[int, Step | None, tuple[Record, ...]]] = []
+        self.blocks: list[tuple[int, ConfigChange | None, tuple[Record, ...]]] = []
         super().__init__()
 
-    def execute(self, *sent: Any, step: Step | None = None, **how: Any) -> ExecutedBlock:
+    def execute(self, *sent: Any, step: ConfigChange | None = None, **how: Any) -> ExecutedBlock:
         block = super().execute(*sent, step=step, **how)
         self.blocks.append((self.time_ms, step, block.accepted))
         return block

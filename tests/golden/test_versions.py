@@ -21,7 +21,7 @@ from ledger.genesis import parse_genesis_file
 from node.admin.commands import main as concordat_node
 from node.config import load_config
 from node.credentials.identity import load_identity
-from node.exchange.vault import Provided, Requested, Vault
+from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault
 
 
 @pytest.fixture(scope="module", params=VERSIONS)
@@ -98,7 +98,7 @@ def test_its_backup_opens_and_its_node_can_be_restored(made: Path, tmp_path: Pat
 
 
 def test_its_vaults_open(made: Path) -> None:
-    for name, side in (("health", Provided), ("housing", Requested)):
+    for name, side in (("health", ProviderEntry), ("housing", ConsumerEntry)):
         vault = Vault(made / name / "spool" / "vault", load_identity(made / name / "keys"))
         try:
             entries = [entry for _, entry in vault.exchanges()]
@@ -106,7 +106,7 @@ def test_its_vaults_open(made: Path) -> None:
         finally:
             vault.close()
         assert [type(entry) for entry in entries] == [side, side]
-        if side is Provided:
+        if side is ProviderEntry:
             assert [each and each.exchanges for each in counts] == [1, 1]
 
 

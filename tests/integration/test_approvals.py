@@ -18,11 +18,11 @@ from contracts.policies import PolicyPublish
 from node.admin.dev import YEAR_MS, _found, _put, _sample
 from node.config import load_config
 from node.exchange import auto_approval
-from node.exchange.consumer import Wanted
+from node.exchange.consumer import DataRequest
 from node.replica.ports import Accepted, Rejected
-from node.runtime.node import Node, Unknown
+from node.runtime.node import Node, OutcomeUnknown
 from node.server.wiring import running
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 POLICY = """
 @id("a-few-rows")
@@ -33,7 +33,7 @@ forbid(principal, action, resource) when { context.onward };
 """
 
 
-async def settled(service: Service, grant_id: bytes) -> Grant:
+async def settled(service: Department, grant_id: bytes) -> Grant:
     """The grant once nothing of it waits."""
     async for _ in service.node.events.heights(-1, certified=True):
         known = grant(service.node.view(), grant_id)
@@ -42,7 +42,7 @@ async def settled(service: Service, grant_id: bytes) -> Grant:
     raise AssertionError("the node stopped")
 
 
-def run(folder: Path, scene: Callable[[Service, Service, bytes], Awaitable[None]]) -> None:
+def run(folder: Path, scene: Callable[[Department, Department, bytes], Awaitable[None]]) -> None:
     port = free_ports(3)[0]
     names = ("registry", "service-desk")
 
@@ -59,7 +59,7 @@ def run(folder: Path, scene: Callable[[Service, Service, bytes], Awaitable[None]
     event_loop.run(play())
 
 
-async def more_of(consumer: Service, first: bytes) -> list[bytes]:
+async def more_of(consumer: Department, first: bytes) -> list[bytes]:
     """Renew a grant, and request it anew. Returns what has to wait for a steward."""
     known = grant(consumer.node.view(), first)
     assert known is not None
@@ -72,7 +72,7 @@ def refuse_once(node: Node, kind: bytes, monkeypatch: pytest.MonkeyPatch) -> lis
     refused: list[bytes] = []
     submit = node.submit
 
-    async def submit_later(raw: bytes, **how: Any) -> Accepted | Rejected | Unknown:
+    async def submit_later(raw: bytes, **how: Any) -> Accepted | Rejected | OutcomeUnknown:
         if kind in raw and not refused:
             refused.append(raw)
             return Rejected("busy", "too many records are under way", retry_after_ms=1_000)
@@ -87,7 +87,7 @@ def test_a_request_is_decided_by_policy_after_a_full_queue_and_that_holds_before
 ) -> None:
     monkeypatch.setattr(auto_approval, "AGAIN_S", 0.0)
 
-    async def scene(provider: Service, consumer: Service, plain: bytes) -> None:
+    async def scene(provider: Department, consumer: Department, plain: bytes) -> None:
         refused = refuse_once(provider.node, b"grant.permit", monkeypatch)
         known = grant(provider.node.view(), plain)
         assert known is not None
@@ -105,7 +105,7 @@ def test_a_request_is_decided_by_policy_after_a_full_queue_and_that_holds_before
             assert decided.status == status
             assert decided.decided.actor == "policy engine"
             if status == "approved":
-                ask = Wanted(
+                ask = DataRequest(
                     grant_id,
                     wanted.purpose,
                     "case",
@@ -140,14 +140,14 @@ def test_a_request_is_decided_by_policy_after_a_full_queue_and_that_holds_before
 def test_a_policy_that_is_replaced_during_a_decision_is_followed_by_the_new_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def scene(provider: Service, consumer: Service, plain: bytes) -> None:
+    async def scene(provider: Department, consumer: Department, plain: bytes) -> None:
         async def publish(text: str) -> None:
             body = PolicyPublish("residents")
             await _put(provider, "policy.publish", body, None, document=text.encode())
 
         submit, replaced = provider.node.submit, []
 
-        async def too_late(raw: bytes, **how: Any) -> Accepted | Rejected | Unknown:
+        async def too_late(raw: bytes, **how: Any) -> Accepted | Rejected | OutcomeUnknown:
             if b"grant.forbid" in raw and not replaced:
                 replaced.append(raw)
                 await publish("permit(principal, action, resource);")

@@ -29,9 +29,9 @@ from node.exchange.bulk import BATCH_ITEMS, FLYING_MAX
 from node.http.app import make_app
 from node.http.routes.bulk import MALFORMED_MAX, MSGPACK, NDJSON, PART_ENTRIES
 from node.replica import ports
-from node.runtime.node import Unknown
+from node.runtime.node import OutcomeUnknown
 from node.server.wiring import running
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 COUNT = 2 * BATCH_ITEMS + 7
 SMALL = 100
@@ -45,7 +45,7 @@ def token(*parts: object) -> str:
 class Sides:
     """A provider's and a consumer's node with their HTTP interfaces, and a grant between them."""
 
-    def __init__(self, provider: Service, consumer: Service, grant_id: str) -> None:
+    def __init__(self, provider: Department, consumer: Department, grant_id: str) -> None:
         self.provider, self.consumer, self.grant_id = provider, consumer, grant_id
         self.clients = {
             "receipts": self._client(provider),
@@ -53,7 +53,7 @@ class Sides:
         }
 
     @staticmethod
-    def _client(service: Service, *datasets: str, name: str = "sidecar") -> httpx2.AsyncClient:
+    def _client(service: Department, *datasets: str, name: str = "sidecar") -> httpx2.AsyncClient:
         service.tokens.revoke(name)
         secret = service.tokens.add(
             name=name,
@@ -173,7 +173,7 @@ def test_a_stream_can_be_sent_again_to_another_node_of_the_department(
                 if header.kind != "exchange.receipts":
                     return await submit_all(records, **options)
                 assert header.valid_until_ms - header.created_ms == bulk.VALID_MS
-                return [Unknown(bytes(32))]
+                return [OutcomeUnknown(bytes(32))]
 
             with monkeypatch.context() as patched:
                 patched.setattr(one.node, "submit_all", losing)
@@ -373,7 +373,7 @@ def test_a_stream_that_was_cut_off_within_a_batch_is_resumed_without_repeat(
         async def forgetful(records: Sequence[Record], **options: Any) -> Any:
             [outcome] = await submit_all(records, **options)
             assert isinstance(outcome, ports.Accepted)
-            return [Unknown(bytes(32)) if in_second in records[0].to_bytes() else outcome]
+            return [OutcomeUnknown(bytes(32)) if in_second in records[0].to_bytes() else outcome]
 
         with monkeypatch.context() as patched:
             patched.setattr(sides.provider.node, "submit_all", forgetful)

@@ -13,22 +13,24 @@ from contracts.grants import Grant, GrantApprove, grant
 from contracts.membership import NameIssuer
 from ledger.codec import encode
 from node.admin.dev import _put
-from node.exchange.consumer import Wanted
+from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.peers.rpc import RpcError, method_at
 from node.privacy import portal_grants
-from node.privacy.access_log import TOLD, TOLD_ANSWER, ToldWanted
-from node.tasks.department import Service
+from node.privacy.access_log import TOLD, TOLD_ANSWER, UseDetailsRequest
+from node.tasks.department import Department
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["only_when_asked"]
 
 
-async def tried(asking: Service, access: Grant, sign_in: str, *people: str) -> str:
+async def tried(asking: Department, access: Grant, sign_in: str, *people: str) -> str:
     """Ask the provider past the own node's checks. Returns the code of its refusal."""
     query = {"where": {"person": {"in": list(people)}}}
-    wanted = Wanted(access.grant_id, access.request.purpose, "", query, None, "", sign_in=sign_in)
+    wanted = DataRequest(
+        access.grant_id, access.request.purpose, "", query, None, "", sign_in=sign_in
+    )
     with pytest.raises(ExchangeRefused) as refused:
         await asking.consumer.exchange(wanted, timeout_s=10.0)
     return refused.value.code
@@ -90,7 +92,7 @@ def test_a_member_without_a_portal_gets_nothing_from_a_provider_or_a_consumer(
         assert await tried(office, own, id_tokens.token(ADA), ADA) == "sign-in-refused"
         exchange_id = pair.receipts()[0].exchange_id
         for portal in ("tax-office", "service-desk"):
-            wanted = ToldWanted(portal, id_tokens.token(ADA), (exchange_id,))
+            wanted = UseDetailsRequest(portal, id_tokens.token(ADA), (exchange_id,))
             with pytest.raises(RpcError, match="sign-in-refused"):
                 await told(office, pair.consumer, wanted)
 
@@ -105,7 +107,7 @@ def test_a_portal_cannot_find_out_about_whom_other_exchanges_are(tmp_path: Path)
         deferred = await granted(pair, disclosure="deferred", deferred_until_ms=ends_ms)
         await use(pair, ADA, case="an investigation", by=deferred)
         ids = (*(each.exchange_id for each in pair.receipts()), bytes(32))
-        wanted = ToldWanted("service-desk", id_tokens.token(ADA), ids)
+        wanted = UseDetailsRequest("service-desk", id_tokens.token(ADA), ids)
         answer = await told(pair.consumer, pair.consumer, wanted)
         assert TOLD_ANSWER.decode(answer) == (None, None, None)
 
@@ -133,7 +135,7 @@ def test_a_portal_gets_no_grant_by_itself_that_hides_its_looks(tmp_path: Path) -
     run(tmp_path, scene)
 
 
-async def told(asking: Service, asked: Service, wanted: ToldWanted) -> bytes:
+async def told(asking: Department, asked: Department, wanted: UseDetailsRequest) -> bytes:
     """Ask a consumer's node directly."""
     network, node_id = asking.node.network, asked.node.identity.node_id
     assert network is not None

@@ -13,11 +13,11 @@ from test_large import fill, names_of
 from contracts.exchanges import Void, opens
 from contracts.grants import GrantDecision, grant
 from ledger import store_keys
-from node.credentials.record_signer import Draft
+from node.credentials.record_signer import UnsignedRecord
 from node.exchange import idempotency_store
-from node.exchange.consumer import Received, Wanted
+from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
-from node.exchange.idempotency import OtherContent, Retries
+from node.exchange.idempotency import IdempotencyConflict, IdempotentExchanges
 from node.exchange.idempotency_store import RETAINED_MS, IdempotencyStore
 from node.http.app import make_app
 from node.peers import rpc
@@ -31,8 +31,8 @@ ROW = ("SYN-0001", "Ada Example", True)
 
 async def ask(
     pair: Pair, key: str = "k", query: dict[str, Any] = ONE, *, timeout_s: float = 10.0
-) -> Received:
-    wanted = Wanted(pair.grant_id, PURPOSE, "case", query, None, "tester")
+) -> DataResponse:
+    wanted = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")
     return await pair.consumer.retries.exchange(wanted, key, timeout_s=timeout_s)
 
 
@@ -62,7 +62,7 @@ async def reopened(pair: Pair, *, after_ms: int = 0) -> None:
     kept = IdempotencyStore(
         path, node.identity, node.alarms, lambda: node.clock.now_ms() + after_ms
     )
-    object.__setattr__(service, "retries", Retries(node, service.consumer, kept))
+    object.__setattr__(service, "retries", IdempotentExchanges(node, service.consumer, kept))
 
 
 def test_a_retry_gets_the_same_answer_under_the_same_receipt(tmp_path: Path) -> None:
@@ -72,7 +72,7 @@ def test_a_retry_gets_the_same_answer_under_the_same_receipt(tmp_path: Path) -> 
         await reopened(pair)
         assert await once(pair) == first
         assert await once(pair, "another key") != first
-        with pytest.raises(OtherContent):
+        with pytest.raises(IdempotencyConflict):
             await ask(pair, query={"where": {"id_number": "SYN-0002"}})
         await acknowledged(pair, 2)
 
@@ -175,7 +175,7 @@ def test_retries_join_an_exchange_that_still_runs(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         tries = [asyncio.ensure_future(once(pair)) for _ in range(5)]
         await asyncio.sleep(0)
-        with pytest.raises(OtherContent):
+        with pytest.raises(IdempotencyConflict):
             await ask(pair, query={"where": {"id_number": "SYN-0002"}})
         assert len(set(await asyncio.gather(*tries))) == 1
         await acknowledged(pair, 1)
@@ -216,7 +216,7 @@ def test_nothing_is_handed_out_again_after_a_revocation(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         await once(pair)
         body = GrantDecision(pair.grant_id, "over")
-        record = pair.provider.author.build(Draft("grant.revoke", body, "a person"))
+        record = pair.provider.author.build(UnsignedRecord("grant.revoke", body, "a person"))
         await pair.provider.node.submit(record.to_bytes(), wait="committed", timeout_s=10)
         with pytest.raises(ExchangeRefused, match="grant-revoked"):
             await ask(pair)
@@ -230,7 +230,7 @@ def test_a_retry_during_a_suspension_does_not_spoil_those_after_it(
     async def scene(pair: Pair) -> None:
         async def decide(kind: str) -> None:
             record = pair.provider.author.build(
-                Draft(kind, GrantDecision(pair.grant_id, "a test"), "x")
+                UnsignedRecord(kind, GrantDecision(pair.grant_id, "a test"), "x")
             )
             done = await pair.provider.node.submit(
                 record.to_bytes(), wait="committed", timeout_s=10

@@ -8,15 +8,15 @@ from starlette.requests import Request
 from test_refused_exchanges import Bench, run
 
 from node.console.grant_cache import OpenGrants
-from node.console.i18n import Words
+from node.console.i18n import Translator
 from node.console.inquiry_cache import KnownQuestions
-from node.console.page_context import Visit
-from node.console.pseudonyms import People
+from node.console.page_context import PageContext
+from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import Sessions
 from node.console.views import exchange
 from node.credentials.roles import Role
 from node.credentials.tokens import Token
-from node.exchange.consumer import Wanted
+from node.exchange.consumer import DataRequest
 from node.http.routes.exchanges import requested
 
 
@@ -25,7 +25,7 @@ def test_the_end_of_an_exchange_is_found_within_limits(
 ) -> None:
     async def scene(bench: Bench) -> None:
         service = bench.consumer
-        wanted = Wanted(
+        wanted = DataRequest(
             grant_id=bench.plain_id,
             purpose=bench.plain.purpose,
             case="C-1",
@@ -39,7 +39,7 @@ def test_the_end_of_an_exchange_is_found_within_limits(
         page = await asyncio.to_thread(requested, service, token, "C-1", None, after=b"", limit=20)
         [asked] = page.items
 
-        async def course() -> exchange.Course:
+        async def course() -> exchange.ExchangeTimeline:
             return await asyncio.to_thread(exchange._course, service, asked, 1)
 
         while (found := await course()).end_ms is None:
@@ -60,7 +60,7 @@ def test_an_app_sees_only_its_own_exchanges_of_a_case(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
         service = bench.consumer
         for app in ("permits", "taxes"):
-            wanted = Wanted(
+            wanted = DataRequest(
                 grant_id=bench.plain_id,
                 purpose=bench.plain.purpose,
                 case="C-1",
@@ -91,14 +91,14 @@ def test_an_app_sees_only_its_own_exchanges_of_a_case(tmp_path: Path) -> None:
 def test_only_those_who_decide_and_audit_see_the_names_of_colleagues(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
         service = bench.consumer
-        people, sessions = People(tmp_path, service.author.identity), Sessions(service)
+        people, sessions = Pseudonyms(tmp_path, service.author.identity), Sessions(service)
         ann = people.remember("ann at the provider", "Ann")
 
         def seen(role: str) -> str:
             session = sessions.with_roles("ben", "Ben", (role,))
             request = Request({"type": "http"})
             known = people, OpenGrants(), KnownQuestions()
-            return Visit(request, service, Words("en"), *known, session).name_of(ann)
+            return PageContext(request, service, Translator("en"), *known, session).name_of(ann)
 
         assert [seen(role) for role in ("steward", "auditor", "app")] == ["Ann", "Ann", ann]
 

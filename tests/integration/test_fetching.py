@@ -12,25 +12,25 @@ from contracts.catalogue import DatasetOffer
 from contracts.consortium import nodes
 from node.admin.replace_identity import replace_identity
 from node.config import load_config
-from node.credentials.record_signer import Draft
+from node.credentials.record_signer import UnsignedRecord
 from node.peers.dialer import OTHER_KEY
 from node.replica import ports
-from node.replica.messages import BlocksWanted
-from node.replica.rollback_guard import Standing
+from node.replica.messages import BlocksRequest
+from node.replica.rollback_guard import ReplicaStatus
 from node.server.wiring import running
 from node.tasks import block_sync
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 NOBODY = "127.0.0.1:9"
 """An address where nobody listens."""
 
 
-async def _written(service: Service, count: int) -> int:
+async def _written(service: Department, count: int) -> int:
     """Certified records; the height of the last."""
     height = 0
     for number in range(count):
         offer = DatasetOffer(f"homes-{number}", "internal", "open", False)
-        draft = Draft(DRAFT.kind, offer, STEWARD.name, document=DOCUMENT)
+        draft = UnsignedRecord(DRAFT.kind, offer, STEWARD.name, document=DOCUMENT)
         raw = service.author.build(draft).to_bytes()
         outcome = await service.node.submit(raw, wait="certified", timeout_s=20)
         assert isinstance(outcome, ports.Accepted), outcome
@@ -53,15 +53,15 @@ async def _fetch(folder: Path) -> None:
         async with asyncio.timeout(20):
             while away.node.events.certified_height < height:
                 await asyncio.sleep(0.01)
-        assert away.node.standing is Standing.ASKING
+        assert away.node.standing is ReplicaStatus.ASKING
         assert away.node.replica.raft.term == 0
         assert await _asked_for_what_is_not_there(first, second) == {"busy", "malformed-request"}
 
 
-async def _asked_for_what_is_not_there(server: Service, caller: Service) -> set[str]:
+async def _asked_for_what_is_not_there(server: Department, caller: Department) -> set[str]:
     codes = set()
     assert caller.node.network is not None
-    for body in (block_sync.encode(BlocksWanted(10**6, 10**6)), b"\xc1", b"\x91\x69"):
+    for body in (block_sync.encode(BlocksRequest(10**6, 10**6)), b"\xc1", b"\x91\x69"):
         with pytest.raises(block_sync.RpcError) as refused:
             await caller.node.network.ask_stranger(
                 server.node.config.rpc.listen, block_sync.BLOCKS, body, timeout_s=5

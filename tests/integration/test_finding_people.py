@@ -30,16 +30,16 @@ from contracts.subjects import proved_tag
 from contracts.usage_index import newest_index
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
-from node.exchange.consumer import Wanted, query_bytes
+from node.exchange.consumer import DataRequest, query_bytes
 from node.exchange.errors import ExchangeRefused
-from node.exchange.vault import Provided, Requested
+from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.http.routes import my_data
 from node.peers.rpc import RpcError
-from node.privacy.usage_index import Indexing
+from node.privacy.usage_index import UsageIndexer
 from node.server.source_monitor import faults_of, offered_fields
 from node.storage.leveldb import LevelStore
 from node.system.threads import in_thread
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 pytestmark = pytest.mark.slow
 
@@ -103,19 +103,19 @@ def test_a_member_with_a_list_of_all_identifiers_finds_nobody(
         for person in (ADA, ADA, CLEO):
             await use(pair, person, case=CASE, official=OFFICIAL)
         where = {"where": {"id_number": ADA}}
-        again = Wanted(pair.grant_id, PURPOSE, CASE, where, None, "app", OFFICIAL)
+        again = DataRequest(pair.grant_id, PURPOSE, CASE, where, None, "app", OFFICIAL)
         for _ in range(2):
             (await pair.consumer.retries.exchange(again, CASE, timeout_s=10.0)).close()
         for people_asked in ([ADA, CLEO], [CLEO, ADA]):
             (await pair.exchange({"id_number": {"in": people_asked}})).close()
-        other = Wanted(pair.grant_id, "dpv:Marketing", CASE, where, None, "app")
+        other = DataRequest(pair.grant_id, "dpv:Marketing", CASE, where, None, "app")
         with pytest.raises(ExchangeRefused, match="purpose-mismatch"):
             await pair.consumer.consumer.exchange(other, timeout_s=10.0)
         await published(pair)
         await look(pair, id_tokens.token(ADA))
         receipts = pair.receipts()
         entry = pair.consumer.vault.get(receipts[0].exchange_id)
-        assert isinstance(entry, Requested)
+        assert isinstance(entry, ConsumerEntry)
         secret.add(entry.case_blinding)
         digests = [each for item in receipts for each in inside(encode(item)) if len(each) == 32]
         assert len(set(digests)) == len(digests), "no two receipts have anything in common"
@@ -141,16 +141,16 @@ def test_a_member_with_a_list_of_all_identifiers_finds_nobody(
     assert located(written(tmp_path / "tax-office"), with_help)[1], "a secret of the consumer helps"
 
 
-def opened_to(service: Service, receipts: list[Receipt]) -> list[OpenedTags | None]:
+def opened_to(service: Department, receipts: list[Receipt]) -> list[OpenedTags | None]:
     """The tags that a provider shows to a department that counts its index. Blocks."""
     return service.indexing._opened("registry", service.node.ledger_id, receipts)
 
 
-def tags_known_to(service: Service, grant_id: bytes) -> set[bytes]:
+def tags_known_to(service: Department, grant_id: bytes) -> set[bytes]:
     """The tags that a consumer can put to the people for whom it has asked."""
     key, found = tags_key(service.node.view(), grant_id, 1), set()
     for _, entry in service.vault.exchanges():
-        if isinstance(entry, Requested) and entry.grant_id == grant_id and entry.tag_proofs:
+        if isinstance(entry, ConsumerEntry) and entry.grant_id == grant_id and entry.tag_proofs:
             assert key is not None and len(entry.tag_proofs) == PROOF_BYTES
             for person in (ADA, CLEO):
                 found.add(proved_tag(key, grant_id, person, entry.tag_proofs))
@@ -174,15 +174,15 @@ def test_a_department_that_counts_recognizes_only_those_for_whom_it_asked_itself
             await use(pair, person, case="desk")
         receipts = pair.receipts()
         kept: dict[bytes, OpenedTags | None] = {}
-        honest = Indexing._opened
+        honest = UsageIndexer._opened
 
-        def keeping(self: Indexing, provider: str, *about: Any) -> list[OpenedTags | None]:
+        def keeping(self: UsageIndexer, provider: str, *about: Any) -> list[OpenedTags | None]:
             shown = honest(self, provider, *about)
             if self is office.indexing:
                 kept.update(zip([each.exchange_id for each in about[1]], shown, strict=True))
             return shown
 
-        monkeypatch.setattr(Indexing, "_opened", keeping)
+        monkeypatch.setattr(UsageIndexer, "_opened", keeping)
         await published(pair)
         while not kept:
             await asked(pair, EVE)  # makes the block that draws who counts
@@ -218,7 +218,7 @@ def test_a_look_tells_nobody_who_a_nameless_row_was_about_nor_how_much_was_seen(
         asked: list[bytes] = []
         honest = my_data._told
 
-        async def told(service: Service, sign_in: str, consumer: str, wanted: Any) -> Any:
+        async def told(service: Department, sign_in: str, consumer: str, wanted: Any) -> Any:
             asked.extend(wanted)
             return await honest(service, sign_in, consumer, wanted)
 
@@ -251,7 +251,7 @@ def test_deferred_uses_leave_nothing_in_the_index_and_nothing_to_those_who_count
         index = await published(pair)
         assert index.index.unopened == 0
         entry = pair.provider.vault.get(secret.exchange_id)
-        assert isinstance(entry, Provided) and len(entry.subject_tags) == 1
+        assert isinstance(entry, ProviderEntry) and len(entry.subject_tags) == 1
         store = pair.provider.indexing._store("registry")
         content = b"".join(b"".join(each) for each in store.scan(b""))
         assert pair.grant_id in content

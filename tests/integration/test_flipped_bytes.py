@@ -10,7 +10,7 @@ from support.leveldb_ledger import record_ledger
 
 from audit.sources.directory import DirectorySource
 from audit.sources.leveldb_files import live_logs, read_live
-from audit.verify.verifier import Audit, Report, Unreadable
+from audit.verify.verifier import Report, Unreadable, Verifier
 
 POSITIONS = 200
 
@@ -23,7 +23,7 @@ def ledger(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Consortium]:
 
 def verify(folder: Path, consortium: Consortium) -> Report:
     with DirectorySource(folder) as source:
-        return Audit(consortium.genesis_file, source).run()
+        return Verifier(consortium.genesis_file, source).run()
 
 
 def test_an_untouched_store_holds(ledger: tuple[Path, Consortium]) -> None:

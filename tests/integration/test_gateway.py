@@ -34,11 +34,11 @@ from ledger.statements import exchange_request_statement
 from ledger.types import LeafIndex
 from node.admin.dev import _found, _put, _sample
 from node.config import load_config
-from node.credentials.record_signer import Draft
+from node.credentials.record_signer import UnsignedRecord
 from node.credentials.tokens import Token
 from node.errors import Unavailable
 from node.exchange.batcher import ReceiptTerms
-from node.exchange.consumer import Received, Wanted
+from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
 from node.exchange.provider import Provider
 from node.exchange.response_builder import NO_SUBJECTS
@@ -49,9 +49,9 @@ from node.http.submit import ended_by, stopping, take_record
 from node.peers.frames import Request
 from node.peers.rpc import Part, RpcError, RpcServer
 from node.replica.ports import Rejected
-from node.runtime.node import Unknown
+from node.runtime.node import OutcomeUnknown
 from node.server.wiring import running
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ROWS = 9_000
@@ -61,7 +61,7 @@ class Pair:
     """A provider's node, a consumer's, and a grant between them."""
 
     def __init__(
-        self, provider: Service, consumer: Service, grant_id: bytes, *others: Service
+        self, provider: Department, consumer: Department, grant_id: bytes, *others: Department
     ) -> None:
         self.provider = provider
         self.consumer = consumer
@@ -70,9 +70,9 @@ class Pair:
 
     async def exchange(
         self, where: dict[str, Any], *, timeout_s: float = 10.0, **query: int
-    ) -> Received:
+    ) -> DataResponse:
         rows = {"where": where} if where else {"all": True}
-        wanted = Wanted(self.grant_id, PURPOSE, "case", rows | query, None, "tester")
+        wanted = DataRequest(self.grant_id, PURPOSE, "case", rows | query, None, "tester")
         return await self.consumer.consumer.exchange(wanted, timeout_s=timeout_s)
 
     def asked(self) -> ExchangeRequest:
@@ -80,7 +80,7 @@ class Pair:
         consumer = self.consumer
         known = grant(consumer.node.view(), self.grant_id)
         assert known is not None
-        wanted = Wanted(self.grant_id, PURPOSE, "case", {"all": True}, None, "tester")
+        wanted = DataRequest(self.grant_id, PURPOSE, "case", {"all": True}, None, "tester")
         return consumer.consumer._attempt(wanted, known, repeatable=False).asked
 
     async def refused(self, where: dict[str, Any], *, timeout_s: float = 10.0) -> str:
@@ -333,7 +333,7 @@ def test_a_suspension_whose_record_expires_stops_exchanges_until_the_ledger_has_
         endings = service.provider.revocations.pending
 
         body = GrantDecision(grant_id, "a question")
-        record = service.author.build(Draft("grant.suspend", body, "a person"))
+        record = service.author.build(UnsignedRecord("grant.suspend", body, "a person"))
         async with stopping(service, grant_id, record):
             assert endings.is_pending(grant_id)
         assert not endings.is_pending(grant_id)
@@ -359,15 +359,15 @@ def test_a_suspension_whose_record_expires_stops_exchanges_until_the_ledger_has_
 def test_a_restart_during_an_outage_forgets_no_revocation(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def lost(*_: Any, **__: Any) -> Unknown:
-        return Unknown(bytes(32))
+    async def lost(*_: Any, **__: Any) -> OutcomeUnknown:
+        return OutcomeUnknown(bytes(32))
 
     async def scene(pair: Pair) -> None:
         service, grant_id = pair.provider, pair.grant_id
         body = GrantDecision(grant_id, "over")
         with monkeypatch.context() as patched:
             patched.setattr(service.author, "_ledger_id", bytes(32))  # another one continues it
-            record = service.author.build(Draft("grant.revoke", body, "a person"))
+            record = service.author.build(UnsignedRecord("grant.revoke", body, "a person"))
             patched.setattr(service.node, "submit", lost)
             with pytest.raises(Problem):
                 async with stopping(service, grant_id, record):
@@ -565,8 +565,8 @@ def test_a_provider_that_stops_records_what_it_is_reading_and_begins_nothing(
 def test_a_provider_stops_although_it_does_not_know_what_became_of_a_receipt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def lost(*_: Any, **__: Any) -> Unknown:
-        return Unknown(bytes(32))
+    async def lost(*_: Any, **__: Any) -> OutcomeUnknown:
+        return OutcomeUnknown(bytes(32))
 
     async def scene(pair: Pair) -> None:
         (await pair.exchange({"id_number": "SYN-0001"})).close()
@@ -658,7 +658,7 @@ def test_a_revocation_stops_exchanges_only_if_the_ledger_would_accept_it(tmp_pat
 
     async def scene(pair: Pair) -> None:
         body = GrantDecision(pair.grant_id, "over")
-        draft = Draft(kind="grant.revoke", body=body, actor="a person")
+        draft = UnsignedRecord(kind="grant.revoke", body=body, actor="a person")
         record = pair.provider.author.build(draft)
         forged = assemble_record(record.header, bytes(64), attached=None)
         assert await stopped_by(pair, forged.to_bytes()) == (False, "bad-signature")
@@ -720,7 +720,7 @@ def test_a_revocation_stops_a_release_between_two_chunks(
 def test_a_whole_register_goes_out_only_if_the_query_says_so(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         for query in ({}, {"where": {}}, {"limit": 10}, {"all": False}):
-            wanted = Wanted(pair.grant_id, PURPOSE, "case", query, None, "tester")
+            wanted = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")
             with pytest.raises(ExchangeRefused, match='"all": true'):
                 await pair.consumer.consumer.exchange(wanted, timeout_s=10)
         with closing(await pair.exchange({})) as received:

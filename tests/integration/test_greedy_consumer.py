@@ -17,12 +17,12 @@ from contracts.grants import GrantApprove, grant
 from ledger.genesis import Setting
 from node.admin.dev import _found, _put, _sample
 from node.config import load_config
-from node.exchange.consumer import Received, Wanted
+from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
 from node.exchange.response_builder import SHORT_MAX
 from node.exchange.source_pool import THREADS_MAX
 from node.server.wiring import running
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 LONG_LIST = {"id_number": {"in": [f"SYN-{number:04}" for number in range(SHORT_MAX + 1)]}}
 
@@ -32,14 +32,16 @@ NAMES = ("registry", "service-desk", "tax-office")
 
 @pytest.mark.slow
 def test_a_consumer_that_never_reads_leaves_places_for_the_others(tmp_path: Path) -> None:
-    async def scene(provider: Service, greedy: Service, honest: Service, plain: bytes) -> None:
+    async def scene(
+        provider: Department, greedy: Department, honest: Department, plain: bytes
+    ) -> None:
         known = grant(provider.node.view(), plain)
         assert known is not None and greedy.node.network is not None
         grant_id = await _put(honest, "grant.request", known.request, "request")
         await _put(provider, "grant.approve", GrantApprove(grant_id), "another approval")
         line = await greedy.node.network.reach(provider.node.identity.node_id, timeout_s=30)
         line._writer.transport.pause_reading()  # type: ignore[attr-defined]
-        wanted = Wanted(plain, PURPOSE, "case", {"all": True}, None, "greedy")
+        wanted = DataRequest(plain, PURPOSE, "case", {"all": True}, None, "greedy")
         asking = [
             asyncio.ensure_future(greedy.consumer.exchange(wanted, timeout_s=60))
             for _ in range(2 * PLACES)
@@ -48,14 +50,16 @@ def test_a_consumer_that_never_reads_leaves_places_for_the_others(tmp_path: Path
             known = grant(provider.node.view(), plain)
             if known is not None and known.exchanges == PLACES // 2:
                 break
-        one = Wanted(grant_id, PURPOSE, "case", {"where": {"id_number": "SYN-0001"}}, None, "app")
+        one = DataRequest(
+            grant_id, PURPOSE, "case", {"where": {"id_number": "SYN-0001"}}, None, "app"
+        )
         for _ in range(3):
             with closing(await honest.consumer.exchange(one, timeout_s=30)) as received:
                 assert received.answer().rows == (("SYN-0001", "Ada Example", True),)
         assert 0 < provider.provider.in_flight <= PLACES // 2, "those that nobody reads"
         line._writer.transport.resume_reading()  # type: ignore[attr-defined]
         for found in await asyncio.gather(*asking, return_exceptions=True):
-            if isinstance(found, Received):
+            if isinstance(found, DataResponse):
                 found.close()
             else:
                 assert isinstance(found, ExchangeRefused) and found.code == "busy"
@@ -78,7 +82,7 @@ def test_a_consumer_that_never_reads_leaves_places_for_the_others(tmp_path: Path
 
 
 @contextmanager
-def held(provider: Service) -> Iterator[None]:
+def held(provider: Department) -> Iterator[None]:
     """Let no long list of people begin at a provider."""
     preparer, go_on = provider.provider._preparer, threading.Event()
     pack = preparer._pack

@@ -22,12 +22,12 @@ from contracts.subjects import subject_tag
 from contracts.usage_index import IndexState, newest_index
 from ledger.genesis import Setting
 from node.config import load_config
-from node.exchange.vault import Provided
+from node.exchange.vault import ProviderEntry
 from node.peers.rpc import Part, PeerUnavailable, RpcError
 from node.privacy import usage_index
-from node.privacy.usage_index import Indexing
+from node.privacy.usage_index import UsageIndexer
 from node.server.wiring import running
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 ADA, EVE = "SYN-0001", "SYN-0002"
 EVERY_SECOND = (Setting("index-every-ms", 1_000),)
@@ -39,7 +39,7 @@ def only_when_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(usage_index, "LOOK_S", 3_600.0)
 
 
-def index_of(service: Service) -> IndexState | None:
+def index_of(service: Department) -> IndexState | None:
     """The provider's newest index, as a node has it."""
     return newest_index(service.node.view(), "registry")
 
@@ -67,7 +67,7 @@ async def counted(pair: Pair) -> IndexState:
 
 
 def hiding(
-    provider: Indexing, hidden: Callable[[], bytes]
+    provider: UsageIndexer, hidden: Callable[[], bytes]
 ) -> Callable[[str, int], tuple[bytes, int]]:
     """A provider's way to make its index without one exchange."""
 
@@ -153,7 +153,7 @@ def test_a_provider_that_leaves_out_a_use_is_named_by_the_department_that_counts
         consumer = pair.consumer
         consumer.node.alarms.is_over("uses-left-out", about="registry")
         folder = consumer.indexing._folder
-        begun_again = Indexing(
+        begun_again = UsageIndexer(
             node=consumer.node, author=consumer.author, vault=consumer.vault, folder=folder
         )
         await begun_again.look()
@@ -166,21 +166,21 @@ def test_a_provider_that_leaves_out_a_use_is_named_by_the_department_that_counts
 def test_a_provider_that_never_ends_its_answer_keeps_a_look_for_a_short_time_only(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    honest, asked_for = Indexing.serve_tags, asyncio.Event()
+    honest, asked_for = UsageIndexer.serve_tags, asyncio.Event()
 
-    async def endless(self: Indexing, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+    async def endless(self: UsageIndexer, sender: bytes, body: bytes) -> AsyncIterator[Part]:
         del self, sender, body
         asked_for.set()
         while True:
             yield b"\x91"
             await asyncio.sleep(0.01)
 
-    async def served(self: Indexing, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+    async def served(self: UsageIndexer, sender: bytes, body: bytes) -> AsyncIterator[Part]:
         async for part in (honest if asked_for.is_set() else endless)(self, sender, body):
             yield part
 
     monkeypatch.setattr(usage_index, "COUNT_S", 0.2)
-    monkeypatch.setattr(Indexing, "serve_tags", served)
+    monkeypatch.setattr(UsageIndexer, "serve_tags", served)
 
     async def scene(pair: Pair) -> None:
         await asked(pair, ADA)
@@ -199,7 +199,7 @@ def test_a_node_stops_while_a_provider_never_ends_its_answer(
 ) -> None:
     asked_for = asyncio.Event()
 
-    async def endless(self: Indexing, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+    async def endless(self: UsageIndexer, sender: bytes, body: bytes) -> AsyncIterator[Part]:
         del self, sender, body
         while True:
             asked_for.set()
@@ -208,7 +208,7 @@ def test_a_node_stops_while_a_provider_never_ends_its_answer(
 
     monkeypatch.setattr(usage_index, "LOOK_S", 0.1)
     monkeypatch.setattr(usage_index, "COUNT_S", 3_600.0)
-    monkeypatch.setattr(Indexing, "serve_tags", endless)
+    monkeypatch.setattr(UsageIndexer, "serve_tags", endless)
 
     async def scene(pair: Pair) -> None:
         await asked(pair, ADA)
@@ -247,7 +247,7 @@ def test_the_nodes_of_a_department_open_each_others_receipts_and_nobody_else_may
                         break
                 for service, opened in ((one, first), (other, second)):
                     about_tags = (opened.tags, opened.blinding, 1)
-                    kept = Provided(grant_id, bytes(32), bytes(32), b"{}", (), *about_tags)
+                    kept = ProviderEntry(grant_id, bytes(32), bytes(32), b"{}", (), *about_tags)
                     await service.vault.keep(exchange_id, kept)
                 for each in (one, desk):
                     await each.indexing.look()

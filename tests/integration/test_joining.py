@@ -19,18 +19,18 @@ from node.http.server import AppServer
 from node.server.main import listen
 from node.server.wiring import running
 from node.tasks import state_sync
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 DAY_MS = 86_400_000
 
 
-async def _whole(service: Service) -> None:
+async def _whole(service: Department) -> None:
     async with asyncio.timeout(20):
         await service.node.until_whole()
 
 
 async def _asked(
-    config: Config, service: Service, *paths: str, role: Role = "auditor"
+    config: Config, service: Department, *paths: str, role: Role = "auditor"
 ) -> list[httpx2.Response]:
     """Ask a node over HTTP."""
     tokens = Tokens(config.base / config.node.tokens)
@@ -90,7 +90,7 @@ def test_a_node_serves_with_a_copied_state_and_says_what_is_still_to_come(
         """Write no record of the node's own, which could follow the test's last one."""
 
     monkeypatch.setattr("node.server.wiring.announce", write_nothing)
-    monkeypatch.setattr("node.server.wiring.Noting.run", write_nothing)
+    monkeypatch.setattr("node.server.wiring.AdminLog.run", write_nothing)
     event_loop.run(_join(tmp_path))
 
 
@@ -123,7 +123,7 @@ def test_an_app_gets_and_checks_what_came_since_while_older_blocks_are_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
-    monkeypatch.setattr("node.replica.backfill.History.ask", lambda *_: None)
+    monkeypatch.setattr("node.replica.backfill.Backfill.ask", lambda *_: None)
     event_loop.run(_use_at_once(tmp_path))
 
 

@@ -19,8 +19,8 @@ from test_gateway import PURPOSE, Pair, run
 
 from contracts.grants import grant
 from ledger.codec import encode
-from node.exchange.consumer import Received
-from node.exchange.spool import RESUME, Answer, Row
+from node.exchange.consumer import DataResponse
+from node.exchange.spool import RESUME, Chunk, Row
 from node.http.app import make_app
 from node.peers.rpc import Part
 
@@ -52,7 +52,7 @@ def limit(folder: Path, **limits: int) -> None:
             file.write("\n[limits]\n" + "".join(f"{k} = {v}\n" for k, v in limits.items()))
 
 
-def names_of(received: Received) -> list[Any]:
+def names_of(received: DataResponse) -> list[Any]:
     """The first column of every row; the result is closed."""
     with closing(received):
         return [row[0] for number in range(received.chunks) for row in received.answer(number).rows]
@@ -159,7 +159,7 @@ def test_rows_without_values_are_no_answer_whatever_the_receipt_says(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def emptied(fields: Sequence[str], rows: Iterable[Row]) -> list[bytes]:
-        return [encode(Answer(tuple(fields), tuple(() for _ in rows)))]
+        return [encode(Chunk(tuple(fields), tuple(() for _ in rows)))]
 
     async def scene(pair: Pair) -> None:
         monkeypatch.setattr("node.exchange.response_builder.chunks_of", emptied)

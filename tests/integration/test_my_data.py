@@ -18,7 +18,7 @@ from test_indexing import EVERY_SECOND, published
 from test_people import ADA, CLEO, only_when_asked, opened, use
 
 from node.console.app import ANONYMOUS_THREADS_MAX, Console
-from node.console.oidc import Returned
+from node.console.oidc import TokenResponse
 from node.console.views import my_data
 from node.peers.rpc import RpcError
 
@@ -34,8 +34,10 @@ class Visitors:
         client = SimpleNamespace(returned=self._returned, state_cookie=lambda _: ("X-State", ""))
         monkeypatch.setattr(my_data, "_client", lambda *_: client)
 
-    async def _returned(self, _: Any) -> Returned:
-        return Returned({"iss": id_tokens.URL, "name": "Ada Example"}, self.token, my_data.HOME)
+    async def _returned(self, _: Any) -> TokenResponse:
+        return TokenResponse(
+            {"iss": id_tokens.URL, "name": "Ada Example"}, self.token, my_data.HOME
+        )
 
     @asynccontextmanager
     async def sign_in(self, number: str, **claims: Any) -> AsyncIterator[httpx2.AsyncClient]:

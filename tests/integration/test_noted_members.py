@@ -8,14 +8,14 @@ from test_retries import found
 
 from node.config import load_config
 from node.server.wiring import running
-from node.tasks.block_sync import MEMBERS_FILE, Fetching, addresses_outside
+from node.tasks.block_sync import MEMBERS_FILE, BlockFetcher, addresses_outside
 
 
 def test_a_node_notes_the_members_once_more_when_it_stops(tmp_path: Path) -> None:
     async def scene() -> None:
         health, housing = map(load_config, found(tmp_path, "health", "housing"))
         async with running(health) as service:
-            fetching, has_noted = Fetching(service.node), asyncio.Event()
+            fetching, has_noted = BlockFetcher(service.node), asyncio.Event()
             note = fetching._note_members
 
             async def too_early() -> None:
@@ -41,7 +41,11 @@ def test_the_last_note_waits_for_one_that_is_being_written(tmp_path: Path) -> No
     async def scene() -> None:
         health, _ = map(load_config, found(tmp_path, "health", "housing"))
         async with running(health) as service:
-            fetching, is_writing, may_end = Fetching(service.node), asyncio.Event(), asyncio.Event()
+            fetching, is_writing, may_end = (
+                BlockFetcher(service.node),
+                asyncio.Event(),
+                asyncio.Event(),
+            )
             written = []
 
             async def note() -> None:

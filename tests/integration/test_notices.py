@@ -32,19 +32,19 @@ from node.console import grant_cache, inquiry_cache, notifications
 from node.console.grant_cache import OpenGrants
 from node.console.inquiry_cache import KnownQuestions
 from node.console.notifications import ANNOUNCED_FILE, LOOKS_MISSED, Notices
-from node.credentials.record_signer import Draft
+from node.credentials.record_signer import UnsignedRecord
 from node.errors import Unavailable
 from node.http.pagination import snapshot_of
 from node.privacy.inquiries import TOPIC
 from node.replica.ports import Accepted
 from node.server.wiring import running
 from node.tasks import mail as mailing
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 TO = "stewards@registry.example"
 
 
-def configured(service: Service, server: MailServer, language: str = "en") -> Service:
+def configured(service: Department, server: MailServer, language: str = "en") -> Department:
     """Let a node send its mails to this server."""
     config = service.node.config
     mail = MailSection(
@@ -232,15 +232,15 @@ def test_the_node_sends_by_itself_and_says_if_it_cannot(
     run(tmp_path, scene)
 
 
-async def put(service: Service, kind: str, body: Format, document: bytes | None = None) -> None:
+async def put(service: Department, kind: str, body: Format, document: bytes | None = None) -> None:
     """Write a record, and wait until every node has it."""
-    draft = Draft(kind=kind, body=body, actor="ann", document=document)
+    draft = UnsignedRecord(kind=kind, body=body, actor="ann", document=document)
     record = service.author.build(draft).to_bytes()
     outcome = await service.node.submit(record, wait="certified", timeout_s=30)
     assert isinstance(outcome, Accepted), outcome
 
 
-async def caught_up(service: Service, other: Service) -> None:
+async def caught_up(service: Department, other: Department) -> None:
     while service.node.events.certified_height < other.node.events.certified_height:
         await asyncio.sleep(0.01)
 
@@ -254,7 +254,7 @@ def test_of_a_departments_nodes_one_sends_until_another_takes_over(
     )
     found_here(cluster, voters=1, seconds={"reserve": "housing"})
 
-    async def ask(health: Service) -> None:
+    async def ask(health: Department) -> None:
         now_ms = health.node.clock.now_ms()
         wanted = GrantRequest(
             *("housing", "flats", ("flat",), "dpv:ServiceProvision", "a map"),

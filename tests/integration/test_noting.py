@@ -11,7 +11,7 @@ from test_refused_exchanges import Bench, run
 from node.console.sessions import Sessions
 from node.credentials.tokens import Tokens
 from node.server import admin_log
-from node.server.admin_log import Noting
+from node.server.admin_log import AdminLog
 from node.tasks.health_checks import BACKUP_FILE
 
 pytestmark = pytest.mark.slow
@@ -23,7 +23,7 @@ def alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(admin_log, "NOTE_S", 3_600.0)
 
 
-async def noted(bench: Bench, looking: Noting) -> list[str]:
+async def noted(bench: Bench, looking: AdminLog) -> list[str]:
     """Let the node note its changes. Returns the things that the new records name."""
     node, sql = bench.provider.node, "SELECT about FROM node_acts ORDER BY height"
 
@@ -39,8 +39,8 @@ def test_tokens_sources_and_backups_are_noted_once_and_by_name(tmp_path: Path) -
     async def scene(bench: Bench) -> None:
         service = bench.provider
         config = service.node.config
-        assert "new source residents" in await noted(bench, Noting(service))
-        looking = Noting(service)  # as after a restart
+        assert "new source residents" in await noted(bench, AdminLog(service))
+        looking = AdminLog(service)  # as after a restart
         assert await noted(bench, looking) == [""]
         tokens = Tokens(config.base / config.node.tokens)  # as in the operator's command
         tokens.add(name="curious", role="auditor", expires_at_ms=2**50)
@@ -54,7 +54,7 @@ def test_tokens_sources_and_backups_are_noted_once_and_by_name(tmp_path: Path) -
 
 def test_a_source_with_an_unusual_name_is_noted_too(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
-        looking = Noting(bench.provider)
+        looking = AdminLog(bench.provider)
         await noted(bench, looking)
         bench.provider.node.config.sources["u\u0308ber"] = {"kind": "csv"}  # not the usual ü
         assert await noted(bench, looking) == ["new source 'u\\u0308ber'"]
@@ -64,7 +64,7 @@ def test_a_source_with_an_unusual_name_is_noted_too(tmp_path: Path) -> None:
 
 def test_a_token_that_was_used_between_two_looks_is_noted(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
-        looking = Noting(bench.provider)
+        looking = AdminLog(bench.provider)
         await noted(bench, looking)
         assert (await shown(bench, "/v1/records")).status_code == 200
         name = f"auditor-{bench.put}"
@@ -77,7 +77,7 @@ def test_a_token_that_was_used_between_two_looks_is_noted(tmp_path: Path) -> Non
 def test_a_sign_in_to_the_pages_is_noted_under_the_name_of_the_person(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
         service, sessions = bench.provider, Sessions(bench.provider)
-        looking = Noting(service)
+        looking = AdminLog(service)
         await noted(bench, looking)
         assert sessions.with_roles("person-1f0c62b79a3d", "Ann", ("steward", "auditor"))
         assert await noted(bench, looking) == ["steward"]
@@ -92,7 +92,7 @@ def test_a_sign_in_to_the_pages_is_noted_under_the_name_of_the_person(tmp_path: 
 def test_a_stopping_node_notes_the_last_sign_ins(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
         service = bench.provider
-        watching = asyncio.create_task(Noting(service).run())
+        watching = asyncio.create_task(AdminLog(service).run())
         await asyncio.sleep(0)
         Sessions(service).with_roles("person-1f0c62b79a3d", "Ann", ("steward",))
         watching.cancel()

@@ -21,11 +21,11 @@ from contracts.membership import Action, NameIssuer, RetireDepartment
 from contracts.state import View, held_list
 from node.admin.dev import YEAR_MS, _put
 from node.credentials.tokens import Token
-from node.exchange.consumer import Received, Wanted
+from node.exchange.consumer import DataRequest, DataResponse
 from node.http.app import make_app
 from node.http.problems import Problem
 from node.http.routes import my_data
-from node.http.schemas.my_data import MissingView, OfficeView, PersonsUsesView, UsesWanted
+from node.http.schemas.my_data import AccessLogRequest, MissingView, OfficeView, PersonsUsesView
 from node.privacy import id_token, portal_grants, usage_index
 
 ADA, BEN, CLEO = "SYN-0001", "SYN-0104", "SYN-0003"
@@ -83,13 +83,13 @@ async def granted(pair: Pair, **changes: Any) -> bytes:
 async def use(pair: Pair, person: str, *, case: str, official: str = "", by: bytes = b"") -> None:
     """An exchange about a person."""
     query = {"where": {"id_number": person}}
-    wanted = Wanted(by or pair.grant_id, PURPOSE, case, query, ("name",), "tester", official)
+    wanted = DataRequest(by or pair.grant_id, PURPOSE, case, query, ("name",), "tester", official)
     (await pair.consumer.consumer.exchange(wanted, timeout_s=10.0)).close()
 
 
 async def look(pair: Pair, sign_in: str, **period: int) -> PersonsUsesView:
     """Return the list that the portal shows to a person."""
-    return await my_data.uses(pair.consumer, TOKEN, UsesWanted(sign_in=sign_in, **period))
+    return await my_data.uses(pair.consumer, TOKEN, AccessLogRequest(sign_in=sign_in, **period))
 
 
 async def refused(pair: Pair, sign_in: str) -> str | None:
@@ -153,7 +153,7 @@ def test_the_department_with_the_portal_shows_the_uses_of_its_own_data_too(tmp_p
             await pair.provider.portals.look()
         await use(pair, ADA, case="A-17")
         await published(pair)
-        wanted = UsesWanted(sign_in=id_tokens.token(ADA))
+        wanted = AccessLogRequest(sign_in=id_tokens.token(ADA))
         shown = await my_data.uses(pair.provider, TOKEN, wanted)
         assert [each.case for each in shown.uses] == ["A-17"]
         await published(pair)
@@ -259,7 +259,7 @@ def test_an_answer_that_is_too_long_is_refused_before_it_is_read(
         await use(pair, ADA, case="A-17")
         await published(pair)
         monkeypatch.setattr(my_data, "ANSWER_BYTES_MAX", 1_000)
-        monkeypatch.setattr(Received, "answer", None)
+        monkeypatch.setattr(DataResponse, "answer", None)
         [office] = (await look(pair, id_tokens.token(ADA))).offices
         assert office.missing is not None and office.missing.code == "malformed-answer"
         assert "at most 1000 allowed" in office.missing.detail

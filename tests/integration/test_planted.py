@@ -18,7 +18,7 @@ from support.canaries import betrayed, written
 from contracts.grants import grant
 from node.admin.dev import _found, _sample
 from node.config import load_config
-from node.exchange.consumer import Wanted
+from node.exchange.consumer import DataRequest
 from node.server.wiring import running
 
 pytestmark = pytest.mark.slow
@@ -45,7 +45,7 @@ def test_no_planted_string_and_no_digest_of_one_is_on_a_nodes_disk(tmp_path: Pat
             grant_id = bytes.fromhex(await _sample([registry, desk]))
 
             async def one(number: int) -> None:
-                wanted = Wanted(
+                wanted = DataRequest(
                     grant_id,
                     "dpv:ResearchAndDevelopment",
                     f"planted case {number:05}",

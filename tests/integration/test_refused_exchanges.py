@@ -39,13 +39,13 @@ from node.admin.dev import YEAR_MS, _found, _put, _sample
 from node.config import load_config
 from node.credentials.tokens import Token
 from node.exchange.batcher import CertifiedItem, ReceiptTerms
-from node.exchange.consumer import Wanted
+from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.response_builder import NO_SUBJECTS
 from node.http.routes.exchanges import exchange, requested
-from node.http.schemas.sharing import ExchangeWanted, Verdict
+from node.http.schemas.sharing import DryRunResult, ExchangeRequestBody
 from node.server.wiring import running
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 PURPOSE = "dpv:ResearchAndDevelopment"
 ONE = {"id_number": "SYN-0001"}
@@ -105,7 +105,7 @@ DECIDED_BY_ROWS = ("subjects-exhausted",)
 class Bench:
     """Two nodes, and grants between them."""
 
-    def __init__(self, provider: Service, consumer: Service, plain: bytes) -> None:
+    def __init__(self, provider: Department, consumer: Department, plain: bytes) -> None:
         self.provider = provider
         self.consumer = consumer
         known = grant(provider.node.view(), plain)
@@ -114,7 +114,7 @@ class Bench:
         self.plain_id = plain
         self.put = 0
 
-    async def write(self, service: Service, kind: str, body: Format) -> bytes:
+    async def write(self, service: Department, kind: str, body: Format) -> bytes:
         self.put += 1
         return await _put(service, kind, body, f"{kind}-{self.put}")
 
@@ -162,7 +162,7 @@ class Bench:
 
     async def ask(self, row: Row, grant_id: bytes, *, plain: bool = False) -> str | None:
         """The code of the refusal; None if the exchange is served."""
-        wanted = Wanted(
+        wanted = DataRequest(
             grant_id,
             PURPOSE if plain else row.purpose,
             "case",
@@ -179,7 +179,7 @@ class Bench:
     async def foreseen(self, row: Row, grant_id: bytes) -> str | None:
         """The code that a dry run at the consumer's node names; None if it would be served."""
         await self.consumer.node.read_barrier(timeout_s=5.0)
-        wanted = ExchangeWanted(
+        wanted = ExchangeRequestBody(
             grant_id=grant_id.hex(),
             purpose=row.purpose,
             case="case",
@@ -188,7 +188,7 @@ class Bench:
         )
         token = Token("tester", "app", "", 0)
         verdict = await exchange(self.consumer, token, wanted, dry_run=True)
-        assert isinstance(verdict, Verdict)
+        assert isinstance(verdict, DryRunResult)
         assert verdict.allowed == (verdict.code is None)
         return verdict.code
 
@@ -343,7 +343,7 @@ def test_a_burst_passes_no_limit_and_its_refusals_tell_only_the_limit(
 
         async def ask(number: int) -> str | None:
             ids = known[: 10 + number % 2]
-            wanted = Wanted(
+            wanted = DataRequest(
                 grant_id,
                 PURPOSE,
                 "case",

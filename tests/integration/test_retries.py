@@ -17,21 +17,21 @@ from ledger.statements import genesis_statement
 from node.admin.init import init_node
 from node.config import load_config
 from node.credentials.identity import load_identity
-from node.credentials.record_signer import Author, Draft
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.credentials.tokens import Token
-from node.http.schemas.sharing import Written
+from node.http.schemas.sharing import WriteResult
 from node.http.submit import WriteOptions, write
 from node.replica import ports
-from node.runtime.node import Unknown
+from node.runtime.node import OutcomeUnknown
 from node.server.wiring import running
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 pytestmark = pytest.mark.slow
 
 STEWARD = Token("desk", "steward", "", 2**62)
 OFFER = DatasetOffer("homes", "internal", "open", False)
 DOCUMENT = encode(Description("Homes", "", (Field("id", "text", "number"),), None))
-DRAFT = Draft("dataset.publish", OFFER, STEWARD.name, document=DOCUMENT)
+DRAFT = UnsignedRecord("dataset.publish", OFFER, STEWARD.name, document=DOCUMENT)
 
 
 def found(folder: Path, *departments: str) -> list[Path]:
@@ -64,7 +64,7 @@ def found(folder: Path, *departments: str) -> list[Path]:
 
 
 @asynccontextmanager
-async def a_node(folder: Path) -> AsyncIterator[Service]:
+async def a_node(folder: Path) -> AsyncIterator[Department]:
     (configuration,) = found(folder, "housing")
     async with running(load_config(configuration)) as service:
         while await service.node.read_barrier(timeout_s=20) is None:
@@ -72,9 +72,9 @@ async def a_node(folder: Path) -> AsyncIterator[Service]:
         yield service
 
 
-def author_before_a_restart(service: Service) -> Author:
+def author_before_a_restart(service: Department) -> RecordSigner:
     node = service.node
-    return Author(
+    return RecordSigner(
         ledger_id=node.ledger_id,
         department=node.department,
         identity=node.identity,
@@ -83,12 +83,12 @@ def author_before_a_restart(service: Service) -> Author:
     )
 
 
-async def retry(service: Service, key: str) -> Written:
+async def retry(service: Department, key: str) -> WriteResult:
     options = WriteOptions(wait="certified", dry_run=False, key=key)
     written = await write(
         service, STEWARD, options, kind=DRAFT.kind, body=DRAFT.body, document=DRAFT.document
     )
-    assert isinstance(written, Written)
+    assert isinstance(written, WriteResult)
     return written
 
 
@@ -120,8 +120,8 @@ async def _stop_without_a_majority(folder: Path) -> None:
         service.node.events.stop()
         late = service.node.submit(record.to_bytes(), wait="certified", timeout_s=60)
         async with asyncio.timeout(20):
-            assert await waiting == [Unknown(record.record_id), None]
-            assert await late == Unknown(record.record_id)
+            assert await waiting == [OutcomeUnknown(record.record_id), None]
+            assert await late == OutcomeUnknown(record.record_id)
 
 
 def test_who_waits_at_a_node_that_stops_hears_that_the_outcome_is_unknown(tmp_path: Path) -> None:

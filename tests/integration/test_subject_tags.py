@@ -23,17 +23,17 @@ from ledger.codec import encode
 from node.admin.dev import _put
 from node.config import load_config
 from node.exchange import subject_tags
-from node.exchange.vault import Provided, Requested, Tagged, TagKey
+from node.exchange.vault import ConsumerEntry, ProviderEntry, SubjectTag, TagKey
 from node.peers.rpc import RpcError
 from node.server.wiring import running
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 pytestmark = pytest.mark.slow
 
 ADA, EVE = "SYN-0001", "SYN-0002"
 
 
-def known_to(service: Service, grant_id: bytes) -> Grant:
+def known_to(service: Department, grant_id: bytes) -> Grant:
     """The grant as a node has it."""
     known = grant(service.node.view(), grant_id)
     assert known is not None
@@ -47,7 +47,7 @@ def test_a_consumer_takes_nothing_whose_receipt_is_about_others(
     async def scene(pair: Pair) -> None:
         honest = pair.provider.vault.tags
 
-        def lying(key: TagKey, asked: Sequence[str], **more: Any) -> list[Tagged]:
+        def lying(key: TagKey, asked: Sequence[str], **more: Any) -> list[SubjectTag]:
             assert asked == (ADA,)
             return honest(key, people, **more)
 
@@ -71,7 +71,7 @@ def test_a_refusal_that_the_data_causes_has_the_tags_of_those_asked_about(tmp_pa
         await pair.until_void()
         [receipt] = pair.receipts()
         opened = pair.provider.vault.get(receipt.exchange_id)
-        assert isinstance(opened, Provided)
+        assert isinstance(opened, ProviderEntry)
         key = await pair.provider.provider.tag_keys.of(known_to(pair.provider, pair.grant_id))
         tags = {subject_tag(key.prover, pair.grant_id, each) for each in (ADA, EVE)}
         assert set(opened.subject_tags) == tags
@@ -85,7 +85,7 @@ def test_a_consumer_can_show_whom_a_receipt_is_about_if_its_provider_cannot(tmp_
         received.close()
         kept = pair.consumer.vault.get(received.exchange_id)
         key = tags_key(pair.consumer.node.view(), pair.grant_id, 1)
-        assert isinstance(kept, Requested) and key is not None
+        assert isinstance(kept, ConsumerEntry) and key is not None
         assert kept.tag_proofs is not None and kept.subjects_blinding is not None
         tag = proved_tag(key, pair.grant_id, ADA, kept.tag_proofs)
         assert tag is not None
@@ -129,7 +129,7 @@ def test_a_lost_key_begins_a_new_epoch_in_the_open(tmp_path: Path) -> None:
     run(tmp_path, scene)
 
 
-async def asked_for(services: Sequence[Service]) -> bytes:
+async def asked_for(services: Sequence[Department]) -> bytes:
     """A request of the second department for a dataset of the first. Returns the grant's id."""
     registry, desk = services
     described = Description("Residents", "", (Field("id_number", "text", "who"),), "id_number")

@@ -11,17 +11,17 @@ from support import event_loop
 from test_retries import DRAFT, a_node
 
 from contracts.catalogue import DatasetOffer
-from node.credentials.record_signer import Draft
+from node.credentials.record_signer import UnsignedRecord
 from node.errors import InternalFault
 from node.system.logs import LINES_A_MINUTE
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 
-def offer(name: str) -> Draft:
+def offer(name: str) -> UnsignedRecord:
     return dataclasses.replace(DRAFT, body=DatasetOffer(name, "internal", "open", False))
 
 
-async def _fault(folder: Path, give: Callable[[Service], Awaitable[object]]) -> None:
+async def _fault(folder: Path, give: Callable[[Department], Awaitable[object]]) -> None:
     async with a_node(folder) as service:
         await give(service)
         async with asyncio.timeout(20):
@@ -36,10 +36,10 @@ def test_a_fault_that_nobody_foresaw_ends_the_node(
     def none_left(*_: object, **__: object) -> None:
         raise MemoryError("none left")
 
-    async def tick(service: Service) -> None:
+    async def tick(service: Department) -> None:
         monkeypatch.setattr(service.node.replica, "tick", none_left)
 
-    async def submit(service: Service) -> None:
+    async def submit(service: Department) -> None:
         monkeypatch.setattr(service.node.replica, "submit", none_left)
         with pytest.raises(MemoryError):
             record = service.author.build(offer("homes"))

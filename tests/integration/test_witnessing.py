@@ -20,7 +20,7 @@ from node.errors import ConfigInvalid
 from node.http.routes.tlog import log_checkpoint
 from node.http.submit import WriteOptions, write
 from node.server.wiring import running
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 pytestmark = pytest.mark.slow
 
@@ -33,7 +33,7 @@ def log_key(configuration: Path) -> str:
     return key
 
 
-async def cosigned_note(service: Service, witness: FakeWitness, *, beyond: int) -> bytes:
+async def cosigned_note(service: Department, witness: FakeWitness, *, beyond: int) -> bytes:
     """Wait until `/checkpoint` serves a cosigned tree of more than `beyond` leaves."""
     async with asyncio.timeout(60):
         while True:

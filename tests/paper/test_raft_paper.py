@@ -22,7 +22,7 @@ from support.raft_cluster import (
     point,
 )
 
-from consensus import Configuration, Flow, ProposalRefused, Role, Settings
+from consensus import Configuration, ProgressState, ProposalRefused, Role, Settings
 from consensus import messages as m
 
 PLAIN = Settings(pre_vote=False, check_quorum=False)
@@ -503,12 +503,12 @@ def test_7_a_follower_too_far_behind_gets_a_snapshot() -> None:
     cluster.settle()
     cluster.heal()
     progress = leader.raft.progress(C)
-    assert progress is not None and progress.flow is Flow.SNAPSHOT
+    assert progress is not None and progress.flow is ProgressState.SNAPSHOT
     assert cluster[C].wanted is not None
     assert cluster[C].load(leader, 3)
     cluster.settle()
     assert cluster[C].executed == leader.executed
-    assert progress.flow is Flow.REPLICATE
+    assert progress.flow is ProgressState.REPLICATE
 
 
 def test_7_a_snapshot_of_a_prefix_keeps_the_entries_after_it() -> None:

@@ -2,7 +2,7 @@
 
 from support.raft_cluster import FIVE, A, B, C, Cluster, D, Node, agreed, consents, made, of
 
-from consensus import Configuration, Flow, ProposalRefused, Role, Settings
+from consensus import Configuration, ProgressState, ProposalRefused, Role, Settings
 from consensus import messages as m
 
 
@@ -240,7 +240,7 @@ def test_10_2_2_a_refusal_ends_sending_ahead_until_the_logs_agree() -> None:
     node.settle()
     (probe,) = of(m.Append, node.hear(B, m.AppendRefused(1, 2, 1, 1, False)), B)
     progress = node.raft.progress(B)
-    assert progress is not None and progress.flow is Flow.PROBE
+    assert progress is not None and progress.flow is ProgressState.PROBE
     assert probe.previous_index == 1
     node.propose(b"y")
     assert of(m.Append, node.settle(), B) == []

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Any
 
-from consensus import Configuration, LogEntry, NodeId, Settings, SnapshotWanted
+from consensus import Configuration, LogEntry, NodeId, Settings, SnapshotRequest
 from consensus.messages import AnyMessage
 from consensus.ready import Evidence, ReadState
 from scenarios.driver import Done, Driver
@@ -48,7 +48,7 @@ class Cluster:
         self.cut: set[tuple[NodeId, NodeId]] = set()
         self.down: set[NodeId] = set()
         self.reads: dict[NodeId, list[ReadState]] = {}
-        self.wanted: dict[NodeId, SnapshotWanted] = {}
+        self.wanted: dict[NodeId, SnapshotRequest] = {}
         self.evidence: dict[NodeId, list[Evidence]] = {}
         self.invariants = Invariants()
         self.nodes: dict[NodeId, Driver] = {}

@@ -22,7 +22,7 @@ from consensus import (
     Raft,
     Role,
     Settings,
-    SnapshotWanted,
+    SnapshotRequest,
 )
 from consensus.memory import MemoryStorage
 from consensus.ready import EntryVerdict, Evidence, OutgoingMessage, ReadState, Unwritten
@@ -111,7 +111,7 @@ class Done:
     executed: list[Logged] = field(default_factory=list)
     reads: list[ReadState] = field(default_factory=list)
     evidence: list[Evidence] = field(default_factory=list)
-    snapshot: SnapshotWanted | None = None
+    snapshot: SnapshotRequest | None = None
 
 
 class Driver:

@@ -30,7 +30,7 @@ from node.replica.block_sync import ANSWERS_PER_TICK_MAX, WAITING_BYTES_MAX
 from node.replica.cosigning import CONTRARY_PER_NODE_MAX, RECENT_MAX, SIGNATURES_PER_NODE_MAX
 from node.replica.evidence import EVIDENCE_PER_NODE_MAX
 from node.replica.execution import AHEAD_RECORDS_MAX, SIGN_BACKLOG_MAX
-from node.replica.mempool import Intake
+from node.replica.mempool import Mempool
 from node.replica.replica import Replica
 from node.replica.settings import IntakeLimits, ReplicaSettings
 
@@ -38,7 +38,7 @@ ANSWER_BYTES_MAX = 2 * 1024 * 1024
 """Limit of the record bytes in one answer with certified blocks, unless one block is larger."""
 
 
-def check_intake(intake: Intake, limits: IntakeLimits) -> None:
+def check_intake(intake: Mempool, limits: IntakeLimits) -> None:
     """Check the queues of records from clients and other nodes."""
     waiting, queue = len(intake._waiting) + len(intake._submitted), intake._queue.room
     assert waiting <= limits.waiting.records_max, "records of clients grow"

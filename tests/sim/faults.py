@@ -13,8 +13,8 @@ from consensus.ready import TransferRefused
 from ledger import store_keys
 from ledger.types import NodeId
 from node.replica.messages import (
-    BlocksWanted,
-    CertificateNews,
+    BlocksRequest,
+    CertificateAnnouncement,
     CertifiedBlocks,
     Cosignatures,
     Forward,
@@ -34,10 +34,10 @@ FILTERED = (
     m.VoteReply,
     m.PreVoteReply,
     m.SnapshotOffer,
-    BlocksWanted,
+    BlocksRequest,
     CertifiedBlocks,
     Cosignatures,
-    CertificateNews,
+    CertificateAnnouncement,
     Forward,
 )
 

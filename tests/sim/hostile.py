@@ -16,14 +16,19 @@ import msgspec
 from consensus import LogEntry as RaftEntry
 from consensus import messages as m
 from consensus.types import Consents
-from ledger.blocks import Entry, Step
+from ledger.blocks import ConfigChange, Entry
 from ledger.checkpoints import Certificate, Cosignature, cosignature_message, parse_certificate
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.statements import entry_hash, proposal_statement, term_statement
-from node.replica.messages import PEER_MESSAGE, CertificateNews, CertifiedBlocks, Cosignatures
+from node.replica.messages import (
+    PEER_MESSAGE,
+    CertificateAnnouncement,
+    CertifiedBlocks,
+    Cosignatures,
+)
 from node.replica.replica import Replica
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from sim.forging import KINDS, Forger
 from sim.keys import NodeKeys
 from sim.world import World
@@ -125,7 +130,7 @@ class Hostile:
         """Choose a victim, half of the time one that has just started."""
         tape, processes = self._world.tape, self._world.processes
         asking = [
-            place for place in victims if processes[place].replica.standing is Standing.ASKING
+            place for place in victims if processes[place].replica.standing is ReplicaStatus.ASKING
         ]
         return tape.choice(asking if asking and tape.below(2) else victims)
 
@@ -230,7 +235,7 @@ class Hostile:
                     for each in message.checkpoints
                 )
                 return Cosignatures(signed)
-            case CertificateNews() | CertifiedBlocks():
+            case CertificateAnnouncement() | CertifiedBlocks():
                 return self._certified(message)
         return message
 
@@ -250,7 +255,7 @@ class Hostile:
         before, entries = log.hash_at(previous), []
         for index in range(previous + 1, previous + 2 + tape.below(3)):
             time_ms = self._world.clock_ms(self.node) + tape.choice((0, 1, -60_000, 60_000))
-            step = Step("enter-joint", self._world.voters, (self.node,))
+            step = ConfigChange("enter-joint", self._world.voters, (self.node,))
             data = encode(Entry(time_ms, tape.choice((None, None, step)), ()))
             place = {"term": term, "index": index, "previous_hash": before, "data": data}
             signature = self._keys.sign_proposal(proposal_statement(self._ledger_id, **place))
@@ -258,10 +263,10 @@ class Hostile:
             before = entry_hash(self._ledger_id, **place)
         return m.Append(term, previous, log.term_at(previous) or 0, tuple(entries), append.commit)
 
-    def _certified(self, message: CertificateNews | CertifiedBlocks) -> Any:
+    def _certified(self, message: CertificateAnnouncement | CertifiedBlocks) -> Any:
         """Forge a certificate of another tree, with its own valid signature and invented ones."""
         tape = self._world.tape
-        real = self._forger.known(CertificateNews)
+        real = self._forger.known(CertificateAnnouncement)
         if real is None:
             return message
         try:

@@ -19,7 +19,12 @@ from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature
 from ledger.codec import encode
 from ledger.statements import proposal_statement, term_statement
 from ledger.tree import leaf_hash
-from node.replica.messages import CertificateNews, CertifiedBlocks, Cosignatures, ServedBlock
+from node.replica.messages import (
+    CertificateAnnouncement,
+    CertifiedBlocks,
+    Cosignatures,
+    ServedBlock,
+)
 from sim.keys import NodeKeys
 from sim.world import World
 
@@ -183,7 +188,7 @@ class Liars:
         text = signed.checkpoint(self._world.consortium.ledger_id)
         voters = [each for each in self._world.voters if each != node]
         forged = [Cosignature(each, signed.timestamp_s, bytes(64)) for each in voters]
-        return CertificateNews(Certificate.of(text, forged).to_bytes())
+        return CertificateAnnouncement(Certificate.of(text, forged).to_bytes())
 
     def _open(self, node: bytes, message: Any) -> Any:
         """Announce a later term with its own consent in the name of every voter."""

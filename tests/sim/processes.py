@@ -8,7 +8,7 @@ from consensus import Settings
 from consensus.messages import PROTOCOL_VERSION, PROTOCOL_VERSIONS
 from consensus.types import Tick
 from node.replica.replica import Replica, ports
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import IntakeLimits, QueueLimits, ReplicaSettings
 from sim.disk import Disk
 from sim.keys import NodeKeys
@@ -94,7 +94,7 @@ NONCE_FILTER_BYTES = 256
 
 def is_retired(process: Process) -> bool:
     """Return True if the consortium has retired this node, and the node knows it."""
-    return process.replica.standing is Standing.RETIRED
+    return process.replica.standing is ReplicaStatus.RETIRED
 
 
 def settings_of(options: Options) -> ReplicaSettings:

@@ -17,7 +17,7 @@ from consensus import Logged, Role
 from ledger.blocks import parse_entry
 from ledger.codec import encode
 from ledger.store_keys import entry_key
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from sim.clients import Clients
 from sim.council import Council
 from sim.faults import Faults
@@ -178,7 +178,9 @@ def run_with_a_hostile_member(tape: Tape, *, steps: int, temper: str = "") -> Re
         check_ledgers(world)
         check_standings(world)
     except AssertionError:
-        if not votes or not (is_divided(world) or Standing.CONTRADICTED in world.spent.values()):
+        if not votes or not (
+            is_divided(world) or ReplicaStatus.CONTRADICTED in world.spent.values()
+        ):
             raise
         world.count("honest-divided", step=False)
         assert len(voters) % 2 or not conflicting(world), "a certified block is contradicted"
@@ -188,12 +190,12 @@ def run_with_a_hostile_member(tape: Tape, *, steps: int, temper: str = "") -> Re
 
 def check_standings(world: World) -> set[bytes]:
     """Check that no node stands apart without a cause. Returns those that have left for ever."""
-    left = {node for node, why in world.spent.items() if why is Standing.RETIRED}
+    left = {node for node, why in world.spent.items() if why is ReplicaStatus.RETIRED}
     assert not world.spent.keys() - world.dead.keys() - left, "a key was spent without a cause"
     for node in world.electorate.members:
         if world.may_live(node):
             standing = world.processes[node].replica.standing
-            assert standing is Standing.GOOD, f"a node is {standing.value} at the end"
+            assert standing is ReplicaStatus.GOOD, f"a node is {standing.value} at the end"
     return left
 
 
@@ -340,7 +342,7 @@ def at_one_height(world: World, nodes: list[bytes]) -> bool:
     return (
         len(heights) == 1
         and certified == heights
-        and all(world.spent.get(node) is Standing.RETIRED for node in gone)
+        and all(world.spent.get(node) is ReplicaStatus.RETIRED for node in gone)
     )
 
 

@@ -16,8 +16,13 @@ from consensus.types import Tick
 from contracts.governance import Ballot, Propose
 from contracts.membership import Action, AdmitNode, ChangeVoters, ReplaceNode
 from ledger.blocks import parse_entry
-from node.replica.messages import CertificateNews, CertifiedBlocks, Cosignatures, PeerMessage
-from node.replica.rollback_guard import Standing
+from node.replica.messages import (
+    CertificateAnnouncement,
+    CertifiedBlocks,
+    Cosignatures,
+    PeerMessage,
+)
+from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
 from sim.clients import dataset_record
 from sim.keys import DEPARTMENTS
@@ -231,7 +236,7 @@ def _uncertified_leave(seed: int) -> None:
     arrive = world.wires.arrive
 
     def uncertified(place: bytes, peer: bytes, message: PeerMessage, number: int) -> None:
-        if peer != old or not isinstance(message, Cosignatures | CertificateNews):
+        if peer != old or not isinstance(message, Cosignatures | CertificateAnnouncement):
             arrive(place, peer, message, number)
 
     world.wires.arrive = uncertified  # type: ignore[method-assign]
@@ -241,7 +246,7 @@ def _uncertified_leave(seed: int) -> None:
     assert _wait(world, lambda: world.electorate.has_its_target), "voters never change"
     world.run(world.now_ms + 2_000)
     world.wires.arrive = arrive  # type: ignore[method-assign]
-    assert _wait(world, lambda: world.spent.get(old) is Standing.RETIRED), "it never stops"
+    assert _wait(world, lambda: world.spent.get(old) is ReplicaStatus.RETIRED), "it never stops"
     check_nobody_is_framed(world)
 
 
@@ -257,7 +262,9 @@ def _left_alone(seed: int) -> None:
         _cut(world, others, (away,))
         enrolment = joining_enrolment(world.consortium.ledger_id, department, 1)
         _decide(world, ReplaceNode(old, enrolment.signed(), votes=True))
-        assert _wait(world, lambda old=old: world.spent.get(old) is Standing.RETIRED), "no stop"
+        assert _wait(world, lambda old=old: world.spent.get(old) is ReplicaStatus.RETIRED), (
+            "no stop"
+        )
     _cut(world, world.nodes)
     lonely = world.processes[away].replica
     assert _wait(world, lambda: others[2] in lonely.members), "it finds nobody"

@@ -10,14 +10,14 @@ from ledger.types import Height
 from node.replica import block_sync, cosigning, ports
 from node.replica.block_sync import ANSWERS_PER_TICK_MAX, BLOCKS_MAX, Contradicted
 from node.replica.messages import (
-    BlocksWanted,
+    BlocksRequest,
     CertifiedBlocks,
     PeerMessage,
-    Remembered,
+    PromiseResponse,
     ServedBlock,
 )
 from node.replica.replica import Replica
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
 from sim.clients import EXPIRING, dataset_record
 from sim.faults import Faults
@@ -169,7 +169,7 @@ def test_blocks_that_a_liar_serves_are_not_taken_and_another_is_asked() -> None:
     world.start(away)
     assert world.run(world.now_ms + 60_000, stop=lambda: settled(world))
     assert liar.count > 0
-    assert world.processes[away].replica.standing is Standing.GOOD
+    assert world.processes[away].replica.standing is ReplicaStatus.GOOD
     check_ledgers(world)
 
 
@@ -215,13 +215,13 @@ def test_a_node_beyond_its_log_hears_that_it_had_acknowledged_more(caught_up: bo
     term = replica.raft.term
     more = world.processes[boss].replica.durable_height + 3
     seal = replica._proposals.seal(term=term, index=more)
-    shown = Remembered(None, 0, term, more, b"", seal)
+    shown = PromiseResponse(None, 0, term, more, b"", seal)
     world.give(away, replica.receive, boss, shown)
-    assert replica.standing is Standing.WITHHOLDING
+    assert replica.standing is ReplicaStatus.WITHHOLDING
     assert world.run(world.now_ms + 20_000, stop=lambda: settled(world))
-    assert replica.standing is Standing.WITHHOLDING
+    assert replica.standing is ReplicaStatus.WITHHOLDING
     written(world, boss, range(500, 505))
-    assert world.run(world.now_ms + 20_000, stop=lambda: replica.standing is Standing.GOOD)
+    assert world.run(world.now_ms + 20_000, stop=lambda: replica.standing is ReplicaStatus.GOOD)
     check_ledgers(world)
 
 
@@ -229,7 +229,7 @@ def test_whoever_does_not_answer_is_not_asked_for_ever() -> None:
     world, away = left_behind(8, Options(nodes=3))
     boss = leader(world)
     assert boss is not None
-    world.wires.filters[away, boss] = BlocksWanted
+    world.wires.filters[away, boss] = BlocksRequest
     world.start(away)
     assert world.run(world.now_ms + 20_000, stop=lambda: settled(world))
     assert world.counts["caught-up-by-blocks"] > 0
@@ -243,7 +243,7 @@ def test_answers_are_bounded_in_bytes_and_in_number() -> None:
     replica = world.processes[server].replica
     answers = []
     for _ in range(40):
-        replica.receive(away, BlocksWanted(0, 0))
+        replica.receive(away, BlocksRequest(0, 0))
         effects = replica.effects()
         answers += [
             effect.message
@@ -256,8 +256,8 @@ def test_answers_are_bounded_in_bytes_and_in_number() -> None:
         replica.tick()
         sent = [each for each in replica.effects() if isinstance(each, ports.Send)]
         assert sum(isinstance(each.message, CertifiedBlocks) for each in sent) == late
-    replica.receive(away, BlocksWanted(10**9, 10**9))
-    replica.receive(away, BlocksWanted(1, 10**15))
+    replica.receive(away, BlocksRequest(10**9, 10**9))
+    replica.receive(away, BlocksRequest(1, 10**15))
 
 
 def test_a_long_ledger_is_served_under_certificates_that_are_found_by_a_short_scan(

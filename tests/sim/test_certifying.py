@@ -5,7 +5,7 @@ from collections import defaultdict
 import pytest
 from msgspec.structs import replace
 
-from node.replica.messages import CertificateNews, CertificateWanted, Cosignatures
+from node.replica.messages import CertificateAnnouncement, CertificateRequest, Cosignatures
 from node.replica.ports import Send
 from node.replica.replica import AT_ONCE_TICKS, CERTIFICATE_WANTED_TICKS, Replica
 from sim.options import TICK_MS
@@ -48,7 +48,7 @@ def test_signatures_can_wait_unless_clients_of_the_peer_wait() -> None:
     replica = world.processes[third].replica
     assert not replica.can_wait(Send(busy, Cosignatures(())))
     assert replica.can_wait(Send(other, Cosignatures(())))
-    assert not replica.can_wait(Send(other, CertificateWanted(1)))
+    assert not replica.can_wait(Send(other, CertificateRequest(1)))
     world.run(world.now_ms + 2 * AT_ONCE_TICKS * TICK_MS)
     assert replica.can_wait(Send(busy, Cosignatures(())))
     world.give(other, world.processes[other].replica.certify_at_once)
@@ -64,7 +64,9 @@ def test_a_node_that_lost_all_signatures_on_the_last_block_asks_for_them(
     arrive = world.wires.arrive
 
     def filtered(place: bytes, peer: bytes, message: object, number: int) -> None:
-        if deaf not in (place, peer) or not isinstance(message, Cosignatures | CertificateNews):
+        if deaf not in (place, peer) or not isinstance(
+            message, Cosignatures | CertificateAnnouncement
+        ):
             arrive(place, peer, message, number)  # type: ignore[arg-type]
 
     monkeypatch.setattr(world.wires, "arrive", filtered)

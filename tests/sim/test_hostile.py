@@ -8,7 +8,7 @@ import pytest
 
 from ledger.checkpoints import Certificate, Cosignature, parse_certificate
 from ledger.records import parse_record, record_bytes
-from node.replica.messages import CertificateNews, CertifiedBlocks, Forward, ServedBlock
+from node.replica.messages import CertificateAnnouncement, CertifiedBlocks, Forward, ServedBlock
 from node.replica.replica import Replica
 from sim.clients import dataset_record
 from sim.disk import Disk
@@ -155,7 +155,7 @@ def test_certificates_that_a_member_makes_up_do_not_stop_certification(ahead: ra
                     forged.root,
                     forged.signers,
                 )
-                world.give(node, replica.receive, hostile, CertificateNews(news.to_bytes()))
+                world.give(node, replica.receive, hostile, CertificateAnnouncement(news.to_bytes()))
 
     def again() -> None:
         attack()

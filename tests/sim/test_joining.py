@@ -12,7 +12,7 @@ from ledger.blocks import parse_block_header
 from ledger.checkpoints import parse_certificate
 from ledger.errors import LedgerError, Malformed
 from ledger.types import LeafIndex
-from node.replica.state_sync import Joining, Offer, Row, StateSource, check_offer, clear
+from node.replica.state_sync import Offer, Row, StateSource, StateSync, check_offer, clear
 from node.replica.write_buffer import WriteBuffer
 from sim.clients import EXPIRING, dataset_record
 from sim.ledgers import check_acknowledged, check_ledgers
@@ -68,13 +68,13 @@ class Copying:
         self._disk.write(batch)
         self._buffer.landed(batch.number)
 
-    def run(self, *, spoil: Spoil = honest, answers: int = 1_000) -> Joining:
+    def run(self, *, spoil: Spoil = honest, answers: int = 1_000) -> StateSync:
         """Copy the state. answers: the node crashes after so many."""
         ledger_id = self._world.consortium.ledger_id
         while clear(self._disk, self._buffer, ledger_id=ledger_id, joins=True):
             self.write()
         genesis = self._world.consortium.genesis_file
-        joining = Joining(genesis, self._buffer, self.offer, self._world.check)
+        joining = StateSync(genesis, self._buffer, self.offer, self._world.check)
         for _ in range(answers):
             more = joining.take(spoil(self._source.rows(joining.after)))
             self.write()

@@ -23,15 +23,15 @@ from ledger.genesis import Genesis
 from ledger.types import Height
 from node.replica import block_sync, execution, raft
 from node.replica.messages import (
-    CertificateNews,
-    CertificateWanted,
+    CertificateAnnouncement,
+    CertificateRequest,
     Cosignatures,
     PeerMessage,
-    Remembered,
+    PromiseResponse,
 )
 from node.replica.ports import Send
 from node.replica.replica import LEARNERS_SIGN_TICKS
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
 from sim.clients import EXPIRING, dataset_record
 from sim.faults import Faults, hand_over
@@ -93,7 +93,7 @@ def alive(world: World) -> list[bytes]:
     return [
         node
         for node, process in world.processes.items()
-        if process.replica.standing is not Standing.RETIRED
+        if process.replica.standing is not ReplicaStatus.RETIRED
     ]
 
 
@@ -206,7 +206,7 @@ def test_a_ledgers_first_and_only_voter_cannot_end_those_that_joined_it() -> Non
         world.processes[node].replica.receive(first, Cosignatures((signed,)))
         world.carry_out(node)
     written(world, 3)
-    assert {world.processes[node].replica.standing for node in others} == {Standing.GOOD}
+    assert {world.processes[node].replica.standing for node in others} == {ReplicaStatus.GOOD}
     assert accused(world) == {first}
 
 
@@ -219,7 +219,9 @@ def test_a_replaced_node_stops_after_the_block_that_leaves_it_out_is_certified()
     decide(world, ReplaceNode(old, enrolment.signed(), votes=True))
     kept = [node for node in world.consortium.node_ids if node != old]
     wanted = (tuple(sorted((*kept, new))),)
-    assert world.run(world.now_ms + 60_000, stop=lambda: world.spent.get(old) is Standing.RETIRED)
+    assert world.run(
+        world.now_ms + 60_000, stop=lambda: world.spent.get(old) is ReplicaStatus.RETIRED
+    )
     chain = world.processes[old].replica.chain
     assert old not in chain.tip.voters.voters and not chain.tip.voters.incoming
     assert world.certified[old] >= next(
@@ -248,7 +250,7 @@ def test_a_replaced_node_that_missed_the_certificate_is_served_until_it_has_it()
     assert world.run(world.now_ms + 60_000, stop=lambda: world.electorate.has_its_target)
     world.run(world.now_ms + 5_000)
     replica = world.processes[old].replica
-    assert old not in replica.chain.tip.voters.voters and replica.standing is Standing.GOOD
+    assert old not in replica.chain.tip.voters.voters and replica.standing is ReplicaStatus.GOOD
     assert all(knows(world, node, old) for node in alive(world))
     left = left_with(world, old)
     other = next(node for node in alive(world) if node != old)
@@ -259,7 +261,7 @@ def test_a_replaced_node_that_missed_the_certificate_is_served_until_it_has_it()
     replica = world.processes[old].replica
     assert replica.chain.tip.height > left == left_with(world, old), "it forgot when it left"
     world.wires.arrive = undisturbed  # type: ignore[method-assign]
-    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is Standing.RETIRED)
+    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is ReplicaStatus.RETIRED)
     world.run(world.now_ms + 1_000)
     assert not any(knows(world, node, old) for node in alive(world)), "it is served no more"
     check_agreement(world)
@@ -272,12 +274,14 @@ def test_a_replaced_node_still_shows_the_certificates_of_earlier_changes() -> No
     world.join("health", 1)
     enrolment = joining_enrolment(world.consortium.ledger_id, "health", 1)
     decide(world, ReplaceNode(old, enrolment.signed(), votes=True))
-    assert world.run(world.now_ms + 60_000, stop=lambda: world.spent.get(old) is Standing.RETIRED)
+    assert world.run(
+        world.now_ms + 60_000, stop=lambda: world.spent.get(old) is ReplicaStatus.RETIRED
+    )
     replica, peer = world.processes[old].replica, next(node for node in alive(world) if node != old)
     change = next(at for at in range(1, 1_000) if replica.chain.changes_voters(Height(at)))
-    replica.receive(peer, CertificateWanted(change))
+    replica.receive(peer, CertificateRequest(change))
     shown = [each.message for each in replica.effects() if isinstance(each, Send)]
-    assert [type(each) for each in shown] == [CertificateNews]
+    assert [type(each) for each in shown] == [CertificateAnnouncement]
     assert parse_certificate(shown[0].certificate).height == change
 
 
@@ -293,7 +297,7 @@ def deaf_to_certificates(world: World, deaf: bytes) -> None:
     arrive = world.wires.arrive
 
     def filtered(place: bytes, peer: bytes, message: PeerMessage, number: int) -> None:
-        if peer != deaf or not isinstance(message, Cosignatures | CertificateNews):
+        if peer != deaf or not isinstance(message, Cosignatures | CertificateAnnouncement):
             arrive(place, peer, message, number)
 
     world.wires.arrive = filtered  # type: ignore[method-assign]
@@ -310,16 +314,16 @@ def test_a_voter_that_withheld_signs_the_change_of_voters_that_it_missed() -> No
     replica = world.processes[withholds].replica
     term = replica.raft.term
     seal = replica._proposals.seal(term=term, index=1_000_000)
-    replica.receive(silent, Remembered(None, 0, term, 1_000_000, b"", seal))
-    assert replica.standing is Standing.WITHHOLDING
+    replica.receive(silent, PromiseResponse(None, 0, term, 1_000_000, b"", seal))
+    assert replica.standing is ReplicaStatus.WITHHOLDING
     decide(world, ChangeVoters((new,), ()))
     world.run(world.now_ms + 10_000)
-    assert replica.standing is Standing.WITHHOLDING
+    assert replica.standing is ReplicaStatus.WITHHOLDING
     assert not world.electorate.has_its_target, "nobody else can certify that voters change"
     hand_over(world.processes[first].replica, silent)
     world.carry_out(first)
     assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
-    assert replica.standing is Standing.GOOD
+    assert replica.standing is ReplicaStatus.GOOD
     written(world, 100)
     check_agreement(world)
 
@@ -355,7 +359,7 @@ def test_a_voter_that_withheld_signs_each_change_of_voters_that_it_missed() -> N
     replica, chain = world.processes[withholds].replica, world.processes[first].replica.chain
     term = replica.raft.term
     seal = replica._proposals.seal(term=term, index=1_000_000)
-    replica.receive(other, Remembered(None, 0, term, 1_000_000, b"", seal))
+    replica.receive(other, PromiseResponse(None, 0, term, 1_000_000, b"", seal))
     decide(world, ChangeVoters((new,), ()))
     assert world.run(world.now_ms + 30_000, stop=lambda: bool(chain.tip.voters.incoming))
     joint = chain.tip.height
@@ -365,10 +369,10 @@ def test_a_voter_that_withheld_signs_each_change_of_voters_that_it_missed() -> N
     assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
     taken = world.submit(first, dataset_record(world, first, 1))
     assert world.run(world.now_ms + 30_000, stop=lambda: taken in world.acknowledged)
-    assert (replica.standing, world.certified[first]) == (Standing.WITHHOLDING, joint)
+    assert (replica.standing, world.certified[first]) == (ReplicaStatus.WITHHOLDING, joint)
     hand_over(world.processes[first].replica, new)
     world.carry_out(first)
-    assert world.run(world.now_ms + 30_000, stop=lambda: replica.standing is Standing.GOOD)
+    assert world.run(world.now_ms + 30_000, stop=lambda: replica.standing is ReplicaStatus.GOOD)
     world.run(world.now_ms + 100)
     world.wires.arrive = undisturbed  # type: ignore[method-assign]
     assert world.run(world.now_ms + 30_000, stop=lambda: world.certified[first] > joint)
@@ -511,7 +515,9 @@ def test_a_leader_that_is_retired_hands_over_and_stops() -> None:
     old = leader(world)
     assert old is not None
     decide(world, RetireNode(old))
-    assert world.run(world.now_ms + 60_000, stop=lambda: world.spent.get(old) is Standing.RETIRED)
+    assert world.run(
+        world.now_ms + 60_000, stop=lambda: world.spent.get(old) is ReplicaStatus.RETIRED
+    )
     written(world, 5)
     assert leader(world) not in (None, old)
     check_agreement(world)
@@ -720,10 +726,11 @@ def test_a_voter_that_runs_on_alone_while_all_whom_it_knows_are_replaced_finds_t
         enrolment = joining_enrolment(world.consortium.ledger_id, department, 1)
         decide(world, ReplaceNode(old, enrolment.signed(), votes=True))
         assert world.run(
-            world.now_ms + 60_000, stop=lambda old=old: world.spent.get(old) is Standing.RETIRED
+            world.now_ms + 60_000,
+            stop=lambda old=old: world.spent.get(old) is ReplicaStatus.RETIRED,
         )
     lonely = world.processes[away].replica
-    assert lonely.standing is Standing.GOOD and not set(fresh) & set(lonely.members)
+    assert lonely.standing is ReplicaStatus.GOOD and not set(fresh) & set(lonely.members)
     world.wires.cuts.clear()
     assert world.run(world.now_ms + 30_000, stop=lambda: set(fresh) < set(lonely.members))
     assert world.counts["fetched-outside"] > 0
@@ -749,7 +756,7 @@ def test_a_starting_voter_counts_earlier_answers_when_it_learns_of_other_voters(
         world.crash(node)
     world.start(away)
     replica = world.processes[away].replica
-    assert world.run(world.now_ms + 30_000, stop=lambda: replica.standing is Standing.GOOD)
+    assert world.run(world.now_ms + 30_000, stop=lambda: replica.standing is ReplicaStatus.GOOD)
     written(world, 1)
     check_agreement(world)
 
@@ -794,5 +801,5 @@ def test_voters_that_died_long_ago_do_not_count_as_ready_for_a_change() -> None:
     world.start(dead[0])
     assert world.run(
         world.now_ms + 30_000,
-        stop=lambda: world.processes[old].replica.standing is Standing.RETIRED,
+        stop=lambda: world.processes[old].replica.standing is ReplicaStatus.RETIRED,
     )

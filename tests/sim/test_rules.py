@@ -6,7 +6,7 @@ from support.factories import START_MS
 from contracts.consortium import NodeSupports, setting
 from contracts.governance import Ballot, Propose
 from contracts.membership import Action, ChangeSetting, RaiseRules
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from sim.clients import dataset_record
 from sim.keys import consortium, record_signer
 from sim.ledgers import check_acknowledged, check_agreement
@@ -107,7 +107,7 @@ def test_nodes_that_do_not_know_the_new_rules_stop_and_go_on_once_updated(seed: 
 
     def all_stopped() -> bool:
         return all(
-            world.processes[node].replica.standing is Standing.OUTDATED for node in city.behind
+            world.processes[node].replica.standing is ReplicaStatus.OUTDATED for node in city.behind
         )
 
     assert world.run(world.now_ms + 60_000, stop=all_stopped)
@@ -125,7 +125,7 @@ def test_nodes_that_do_not_know_the_new_rules_stop_and_go_on_once_updated(seed: 
     def together() -> bool:
         good = [process.replica for process in world.processes.values()]
         return len(good) == MEMBERS and all(
-            replica.standing is Standing.GOOD and replica.durable_height > max(stopped_at)
+            replica.standing is ReplicaStatus.GOOD and replica.durable_height > max(stopped_at)
             for replica in good
         )
 

@@ -26,9 +26,9 @@ from ledger.evidence import (
     parse_evidence,
 )
 from ledger.statements import proposal_statement
-from node.replica.messages import CertificateNews, Cosignatures, Remembered
+from node.replica.messages import CertificateAnnouncement, Cosignatures, PromiseResponse
 from node.replica.replica import Replica, ports
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from sim.clients import dataset_record
 from sim.keys import proposal_keys
 from sim.ledgers import check_acknowledged, check_agreement
@@ -100,8 +100,8 @@ def test_a_restored_backup_costs_the_key_and_not_the_ledger() -> None:
         written(world, victim, number)
     goes_back(world, victim, backup)
     replica = world.processes[victim].replica
-    assert replica.standing is Standing.ASKING
-    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is Standing.BEHIND)
+    assert replica.standing is ReplicaStatus.ASKING
+    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is ReplicaStatus.BEHIND)
     signed_before = dict(world.watch.signed_checkpoints)
     other = next(node for node in world.nodes if node != victim)
     for number in range(10, 13):
@@ -117,7 +117,7 @@ def test_a_restored_backup_costs_the_key_and_not_the_ledger() -> None:
     assert isinstance(world.submit(victim, dataset_record(world, victim, 99)), ports.Rejected)
     world.crash(victim)
     world.start(victim)
-    assert world.processes[victim].replica.standing is Standing.BEHIND
+    assert world.processes[victim].replica.standing is ReplicaStatus.BEHIND
     check_agreement(world)
     check_acknowledged(world, {node: world.disks[node] for node in world.nodes if node != victim})
 
@@ -151,7 +151,7 @@ def test_peers_that_were_restarted_still_know_what_a_store_that_went_back_signed
             world.start(node)
     goes_back(world, victim, backups[victim])
     replica = world.processes[victim].replica
-    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is Standing.BEHIND)
+    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is ReplicaStatus.BEHIND)
 
 
 def test_an_emptied_disk_under_the_old_key_is_noticed_before_the_node_speaks() -> None:
@@ -160,7 +160,7 @@ def test_an_emptied_disk_under_the_old_key_is_noticed_before_the_node_speaks() -
     victim = follower(world)
     goes_back(world, victim, Disk())
     replica = world.processes[victim].replica
-    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is Standing.BEHIND)
+    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is ReplicaStatus.BEHIND)
     assert (victim, 1) not in {
         at for at, _ in world.watch.signed_checkpoints.items()
     } or replica.durable_height == 0
@@ -175,10 +175,10 @@ def test_a_lying_peer_that_has_forgotten_everything_does_not_hide_it_from_the_ot
     goes_back(world, victim, backup)
     replica = world.processes[victim].replica
     liar = next(node for node in world.nodes if node not in (victim, leader(world)))
-    replica.receive(liar, Remembered(None, 0, 0, 0))
-    assert replica.standing is Standing.ASKING
+    replica.receive(liar, PromiseResponse(None, 0, 0, 0))
+    assert replica.standing is ReplicaStatus.ASKING
     assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing.is_final)
-    assert replica.standing is Standing.BEHIND
+    assert replica.standing is ReplicaStatus.BEHIND
 
 
 @pytest.mark.parametrize("index", [0, 5, 2**63 - 1])
@@ -191,8 +191,8 @@ def test_a_peers_mere_word_on_a_promise_changes_nothing(index: int) -> None:
     liar = next(node for node in world.nodes if node not in (victim, leader(world)))
     top = 2**63 - 1
     for seal in (b"", bytes(32), sealed(world.processes[liar].replica, top, index)):
-        replica.receive(liar, Remembered(None, top, top, index, seal, seal))
-    assert replica.standing is Standing.GOOD
+        replica.receive(liar, PromiseResponse(None, top, top, index, seal, seal))
+    assert replica.standing is ReplicaStatus.GOOD
     written(world, victim, 2)
 
 
@@ -205,8 +205,8 @@ def test_a_promise_under_the_nodes_own_seal_withholds_votes_until_it_is_void() -
     height = replica.durable_height
     term = replica.raft.term
     seal = sealed(replica, term, height + 3)
-    replica.receive(leader(world) or b"", Remembered(None, 0, term, height + 3, b"", seal))
-    assert replica.standing is Standing.WITHHOLDING
+    replica.receive(leader(world) or b"", PromiseResponse(None, 0, term, height + 3, b"", seal))
+    assert replica.standing is ReplicaStatus.WITHHOLDING
     asker = next(node for node in world.nodes if node != victim)
     request = messages.VoteRequest(term + 1, 10_000, term + 1, 0)
     receive(world, victim, asker, request)
@@ -214,7 +214,7 @@ def test_a_promise_under_the_nodes_own_seal_withholds_votes_until_it_is_void() -
     assert (victim, term + 1) not in world.watch.votes
     for number in range(2, 7):
         written(world, asker, number)
-    assert replica.standing is Standing.GOOD
+    assert replica.standing is ReplicaStatus.GOOD
     check_agreement(world)
 
 
@@ -240,7 +240,7 @@ def test_a_vote_that_the_disk_lost_within_its_term_is_not_given_to_another() -> 
     before.watermark = before.watermark_before
     goes_back(world, voter, before)
     world.wires.cuts.add((voter, candidate))
-    assert receive(world, voter, candidate, told).standing is Standing.WITHHOLDING
+    assert receive(world, voter, candidate, told).standing is ReplicaStatus.WITHHOLDING
     assert receive(world, voter, boss, request).raft.vote is None
 
 
@@ -252,9 +252,9 @@ def test_a_node_that_withholds_votes_does_not_stand_when_the_leader_hands_over()
     replica = world.processes[victim].replica
     term = replica.raft.term
     seal = sealed(replica, term + 1, 0)
-    replica.receive(boss, Remembered(None, term + 1, 0, 0, seal))
+    replica.receive(boss, PromiseResponse(None, term + 1, 0, 0, seal))
     assert world.run(world.now_ms + 5_000, stop=lambda: replica.raft.leader == boss)
-    assert replica.standing is Standing.WITHHOLDING
+    assert replica.standing is ReplicaStatus.WITHHOLDING
     receive(world, victim, boss, messages.TimeoutNow(term, world.opened(term + 1).consents))
     assert (replica.raft.term, replica.raft.role) == (term, Role.FOLLOWER)
 
@@ -294,14 +294,14 @@ def test_no_single_forged_message_halts_a_node() -> None:
     height = world.processes[node].replica.durable_height
     forged = forged_checkpoint(world, height)
     bad = [Cosignature(each, 1_700_000_000, bytes(64)) for each in (liar, third)]
-    receive(world, node, liar, CertificateNews(Certificate.of(forged, bad).to_bytes()))
+    receive(world, node, liar, CertificateAnnouncement(Certificate.of(forged, bad).to_bytes()))
     half = list(cosigned(forged, (liar,))) + [bad[1]]
-    receive(world, node, liar, CertificateNews(Certificate.of(forged, half).to_bytes()))
+    receive(world, node, liar, CertificateAnnouncement(Certificate.of(forged, half).to_bytes()))
     only = next(cosigned(forged, (liar,)))
     receive(world, node, liar, Cosignatures((as_signed(forged, only),)))
-    receive(world, node, liar, CertificateNews(b"\xc1 no certificate at all"))
+    receive(world, node, liar, CertificateAnnouncement(b"\xc1 no certificate at all"))
     written(world, node, 2)
-    assert world.processes[node].replica.standing is Standing.GOOD
+    assert world.processes[node].replica.standing is ReplicaStatus.GOOD
     assert "contradicted" not in alarms(world, node)
     kept = evidence(world.disks[node])
     assert len(kept) == 1 and isinstance(kept[0], SignedTwice | SignedOther)
@@ -314,10 +314,12 @@ def test_a_certificate_that_contradicts_the_ledger_ends_the_service_and_is_kept(
     height = world.processes[node].replica.durable_height - 1
     forged = forged_checkpoint(world, height)
     signers = tuple(others[:3])
-    news = CertificateNews(Certificate.of(forged, list(cosigned(forged, signers))).to_bytes())
+    news = CertificateAnnouncement(
+        Certificate.of(forged, list(cosigned(forged, signers))).to_bytes()
+    )
     replica = receive(world, node, others[3], news)
     assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing.is_final)
-    assert replica.standing is Standing.CONTRADICTED
+    assert replica.standing is ReplicaStatus.CONTRADICTED
     signed_before = dict(world.watch.signed_checkpoints)
     assert world.run(
         world.now_ms + 5_000,
@@ -335,7 +337,7 @@ def test_a_certificate_that_contradicts_the_ledger_ends_the_service_and_is_kept(
     assert len(kept) == 1
     world.crash(node)
     world.start(node)
-    assert world.processes[node].replica.standing is Standing.CONTRADICTED
+    assert world.processes[node].replica.standing is ReplicaStatus.CONTRADICTED
 
 
 def test_what_is_kept_against_one_node_is_bounded() -> None:
@@ -375,7 +377,7 @@ def test_an_append_that_would_replace_a_committed_entry_is_refused_kept_and_surv
     append = messages.Append(term, height - 1, previous.term, (entry,), height)
     receive(world, node, boss, append)
     written(world, node, 2)
-    assert replica.standing is Standing.GOOD
+    assert replica.standing is ReplicaStatus.GOOD
     found = [each for each in evidence(world.disks[node]) if isinstance(each, CommittedReplaced)]
     assert len(found) == 1
     assert found[0].sender == boss

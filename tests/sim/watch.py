@@ -42,7 +42,7 @@ from typing import Any
 
 from consensus import Configuration, HardState, Raft, Role, Settings
 from consensus import messages as m
-from consensus.leader import Flow
+from consensus.leader import ProgressState
 from consensus.types import is_majority
 from ledger import store_keys
 from ledger.blocks import parse_entry
@@ -415,7 +415,7 @@ class Watch:
 
     def _refused(self, raft: Raft, peer: bytes, message: m.AppendRefused) -> _Refused | None:
         progress = raft.progress(peer)
-        probed = progress is not None and progress.flow is Flow.PROBE
+        probed = progress is not None and progress.flow is ProgressState.PROBE
         if not probed or message.early or message.term != raft.term:
             return None
         assert progress is not None
@@ -429,7 +429,11 @@ class Watch:
         raft = replica.raft
         if isinstance(before, _Refused):
             progress = raft.progress(before.peer)
-            if progress is not None and raft.term == before.term and progress.flow is Flow.PROBE:
+            if (
+                progress is not None
+                and raft.term == before.term
+                and progress.flow is ProgressState.PROBE
+            ):
                 assert progress.next - 1 <= before.agree, "a leader goes back too slowly"
             return
         elapsed = None if before.elapsed is None else _elapsed(raft)

@@ -27,8 +27,8 @@ from ledger.types import Height
 from node.errors import StoreBehind
 from node.replica import ports
 from node.replica.errors import NodeError
-from node.replica.messages import CertificateWanted
-from node.replica.rollback_guard import Standing
+from node.replica.messages import CertificateRequest
+from node.replica.rollback_guard import ReplicaStatus
 from node.replica.settings import ReplicaSettings
 from node.runtime.signature_pool import check_all
 from node.storage.watermark import check_not_behind
@@ -111,7 +111,7 @@ class World:
         self.processes: dict[bytes, Process] = {}
         self.lives = dict.fromkeys(self.nodes, 0)
         self.dead: dict[bytes, str] = {}
-        self.spent: dict[bytes, Standing] = {}
+        self.spent: dict[bytes, ReplicaStatus] = {}
         self.disks_go_back = False
         self.calm = self.settled = self.leapt = False
         self.wires = Wires(self)
@@ -233,7 +233,7 @@ class World:
             if other[:32] != place[:32]:
                 self.wires.connect(place, other)
 
-    def key_spent(self, place: bytes, disk: Disk) -> Standing | None:
+    def key_spent(self, place: bytes, disk: Disk) -> ReplicaStatus | None:
         """Return why the key must not be used again, as `node.runtime` does at the start."""
         if place in self.spent:
             return self.spent[place]
@@ -246,7 +246,7 @@ class World:
                 signed_height=0 if signed is None else store_keys.read_number(signed),
             )
         except StoreBehind:
-            self.spent[place] = Standing.BEHIND
+            self.spent[place] = ReplicaStatus.BEHIND
         return self.spent.get(place)
 
     def crash(self, place: bytes) -> None:
@@ -415,7 +415,7 @@ class World:
         effects = process.replica.effects()
         if process.rests:
             sent = [each.message for each in effects if isinstance(each, ports.Send)]
-            urgent = [each for each in sent if not isinstance(each, CertificateWanted)]
+            urgent = [each for each in sent if not isinstance(each, CertificateRequest)]
             assert not urgent, "a tick that may come late had something urgent to do"
             self.counts["idle-tick"] += 1
         process.rest_ticks = process.rest_ticks - 1 if process.rests else process.replica.rest_ticks
@@ -480,12 +480,12 @@ class World:
             case ports.MembersChanged():
                 self.wires.members_changed(place, process)
             case ports.KeySpent() if place[:32] not in self.liars:
-                self._key_is_spent(place, process, Standing(effect.standing))
+                self._key_is_spent(place, process, ReplicaStatus(effect.standing))
 
-    def _key_is_spent(self, place: bytes, process: Process, standing: Standing) -> None:
+    def _key_is_spent(self, place: bytes, process: Process, standing: ReplicaStatus) -> None:
         """Check a node that ends its service. Only one whose leaving is certified may retire."""
         self.spent[place] = standing
-        if standing is Standing.RETIRED:
+        if standing is ReplicaStatus.RETIRED:
             tip = process.replica.chain.tip
             assert is_gone(process.replica, place), "it was not retired, and it stops"
             assert not _among(place, tip.voters.sets()), "a voter stops"

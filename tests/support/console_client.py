@@ -9,14 +9,14 @@ import httpx2
 
 from node.credentials.roles import Role
 from node.http.app import make_app
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 Visiting: TypeAlias = Callable[..., Awaitable[httpx2.Response]]
 """Sends a form to an address, with its fields by name. Without any, it opens the page."""
 
 
 @asynccontextmanager
-async def visiting(service: Service, role: Role) -> AsyncIterator[Visiting]:
+async def visiting(service: Department, role: Role) -> AsyncIterator[Visiting]:
     """Sign somebody in who has this role."""
     secret = service.tokens.add(name="ann", role=role, expires_at_ms=2**50)
     async with httpx2.AsyncClient(

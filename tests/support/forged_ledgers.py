@@ -15,7 +15,7 @@ from contracts.governance import Ballot, Propose
 from contracts.membership import Action
 from contracts.successor_ledger import continuing_genesis
 from ledger import store_keys
-from ledger.blocks import BlockHeader, Entry, Step
+from ledger.blocks import BlockHeader, ConfigChange, Entry
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature_message
 from ledger.codec import encode
 from ledger.genesis import GenesisFile
@@ -105,7 +105,7 @@ class Branch:
         leader: str | None = None,
         log: bool = True,
         steps: bool = False,
-        step: Step | None = None,
+        step: ConfigChange | None = None,
     ) -> None:
         """Make the next block from records that the contracts accept, with its Raft entry.
 

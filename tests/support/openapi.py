@@ -5,7 +5,6 @@ from typing import cast
 
 from node.http.app import make_routes
 from node.http.openapi import describe
-from node.tasks.department import Service
 
 APP = make_routes(cast("Service", SimpleNamespace()))
 """The application. It needs no node to name its routes."""

@@ -21,7 +21,7 @@ from consensus import (
     Raft,
     Role,
     Settings,
-    SnapshotWanted,
+    SnapshotRequest,
 )
 from consensus import messages as m
 from consensus.memory import MemoryStorage
@@ -195,7 +195,7 @@ class Node:
         self.messages: list[tuple[bytes, m.AnyMessage]] = []
         self.reads: list[ReadState] = []
         self.evidence: list[Evidence] = []
-        self.wanted: SnapshotWanted | None = None
+        self.wanted: SnapshotRequest | None = None
         self.flying: tuple[Any, Any] | None = None
         self.disk_works = True
         self.executes = True

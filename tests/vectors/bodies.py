@@ -5,7 +5,7 @@ from typing import Any
 
 from vectors.plain import Vector, packed
 
-from contracts.admin_events import NodeAct
+from contracts.admin_events import AdminEvent
 from contracts.calendars import Calendar, parse_calendar
 from contracts.catalogue import DatasetOffer
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
@@ -17,7 +17,7 @@ from contracts.grants import (
     GrantDefer,
     GrantReply,
     GrantRequest,
-    Part,
+    PartialApproval,
 )
 from contracts.inquiries import QuestionAnswer, QuestionAsk
 from contracts.limits import Hours, Limits, Rate
@@ -74,7 +74,9 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
     (
         "grant approve part",
         "The approval of one field, for ten exchanges.",
-        GrantApprove(_ID, 1, Part(("name",), 1_800_000_000_000, Limits(exchanges_max=10), False)),
+        GrantApprove(
+            _ID, 1, PartialApproval(("name",), 1_800_000_000_000, Limits(exchanges_max=10), False)
+        ),
     ),
     ("grant reply", "A refusal of a grant's first version.", GrantReply(_ID, "no basis", 1)),
     ("grant decision", "A revocation.", GrantDecision(_ID, "the check is over")),
@@ -97,7 +99,7 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
     ("emergency start", "A declared emergency.", EmergencyStart(_REQUEST, "a flood")),
     ("emergency confirm", "Its confirmation.", EmergencyConfirm(_ID)),
     ("emergency review", "Its review.", EmergencyReview(_ID, "justified", "there was a flood")),
-    ("node act", "A look at people.", NodeAct("queries-shown", (_ID.hex(),), "a complaint")),
+    ("node act", "A look at people.", AdminEvent("queries-shown", (_ID.hex(),), "a complaint")),
     (
         "question ask",
         "An auditor's question about a grant.",

@@ -6,7 +6,7 @@ from vectors.bodies import BODIES_AGAIN
 
 from contracts.registry import CONTRACTS
 from ledger.attachments import parse_items
-from ledger.blocks import Step, VoterSets, parse_any_leaf, parse_block_header, parse_entry
+from ledger.blocks import ConfigChange, VoterSets, parse_any_leaf, parse_block_header, parse_entry
 from ledger.checkpoints import parse_certificate, parse_checkpoint
 from ledger.codec import Decoder, encode
 from ledger.evidence import evidence_bytes, parse_evidence
@@ -23,7 +23,7 @@ from ledger.tree import (
     tile_path,
 )
 
-_STEP: Decoder[Step] = Decoder(Step, what="step", bytes_max=8192)
+_STEP: Decoder[ConfigChange] = Decoder(ConfigChange, what="step", bytes_max=8192)
 _VOTER_SETS: Decoder[VoterSets] = Decoder(VoterSets, what="voter sets", bytes_max=8192)
 _ENROLMENT: Decoder[Enrolment] = Decoder(Enrolment, what="enrolment", bytes_max=1024 * 1024)
 

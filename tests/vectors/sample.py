@@ -3,7 +3,7 @@
 from support.factories import START_MS, Consortium
 
 from ledger import statements
-from ledger.blocks import BlockHeader, Entry, Step, VoterSets, block_hash
+from ledger.blocks import BlockHeader, ConfigChange, Entry, VoterSets, block_hash
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature_message
 from ledger.codec import encode
 from ledger.state_tree import StateTree
@@ -22,8 +22,8 @@ RECORD_WITH_ITEMS = CITY.record("transport", "receipt.batch", (), items=ITEMS)
 RECORD_WITH_DOCUMENT = CITY.record("health", "grant.offer", ("terms",), document=DOCUMENT)
 
 ENTRY = Entry(START_MS + 2_000, None, (PLAIN_RECORD.to_bytes(), RECORD_WITH_ITEMS.to_bytes()))
-ENTER_JOINT = Step("enter-joint", OLD_VOTERS, NEW_VOTERS)
-LEAVE_JOINT = Step("leave-joint", NEW_VOTERS, ())
+ENTER_JOINT = ConfigChange("enter-joint", OLD_VOTERS, NEW_VOTERS)
+LEAVE_JOINT = ConfigChange("leave-joint", NEW_VOTERS, ())
 
 STATE = {b"key %d" % number: b"value %d" % number for number in range(100)}
 _NO_PAGES: dict[bytes, bytes] = {}

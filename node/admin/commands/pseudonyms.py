@@ -20,10 +20,12 @@ def person(pseudonym: str, config_path: Path) -> None:
     `concordat grant history` shows the pseudonyms of people who signed in to the pages in the
     browser. Only the department can say who they are.
     """
-    from node.console.pseudonyms import People
+    from node.console.pseudonyms import Pseudonyms
 
     config = load_config(config_path)
-    people = People(config.path(config.node.spool), load_identity(config.path(config.node.keys)))
+    people = Pseudonyms(
+        config.path(config.node.spool), load_identity(config.path(config.node.keys))
+    )
     name = people.name(pseudonym)
     if name == pseudonym:
         click.echo(f"error: nobody signed in here as {pseudonym}", err=True)

@@ -4,7 +4,7 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import dataset
 from contracts.grants import grant
 from node.console.i18n import N_
-from node.console.page_context import Shown, Visit, WebPage
+from node.console.page_context import PageContext, PageResponse, WebPage
 from node.http.pagination import snapshot_of
 
 PERIODS = {1: N_("24 hours"), 7: N_("7 days"), 30: N_("30 days"), 365: N_("12 months")}
@@ -14,7 +14,7 @@ SHOWN_MAX = 100
 """Grants on the page; those with most exchanges come first."""
 
 
-def _readers(visit: Visit) -> Shown:
+def _readers(visit: PageContext) -> PageResponse:
     """Show the use of each grant on this department's data, and what stands still."""
     asked = visit.query.get("days", "")
     days = int(asked) if asked in map(str, PERIODS) else 7

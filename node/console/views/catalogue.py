@@ -14,8 +14,8 @@ from contracts.vocabularies import terms_in_force
 from ledger.store_keys import read_document
 from node.console.i18n import N_
 from node.console.page_context import (
-    Shown,
-    Visit,
+    PageContext,
+    PageResponse,
     WebPage,
     check_texts,
     end_typed,
@@ -23,11 +23,11 @@ from node.console.page_context import (
     faulty,
 )
 from node.credentials.roles import READERS
-from node.errors import Text
+from node.errors import LocalizedText
 from node.http.pagination import offered, snapshot_of
 from node.http.problems import Problem
 from node.http.routes.grants import request_grant
-from node.http.schemas.sharing import GrantWanted, Written
+from node.http.schemas.sharing import GrantRequestBody, WriteResult
 from node.http.submit import WriteOptions
 
 TEXT_MAX = 300
@@ -37,7 +37,7 @@ SHOWN_MAX = 50
 """Datasets on one page."""
 
 
-def _catalogue(visit: Visit) -> Shown:
+def _catalogue(visit: PageContext) -> PageResponse:
     """List the datasets that fit a search, by publisher and name."""
     wanted = visit.query.get("q", "").strip()[:100]
     after = visit.query.get("after", "")[:200]
@@ -64,7 +64,7 @@ def _catalogue(visit: Visit) -> Shown:
     )
 
 
-def _unpublished(visit: Visit) -> list[str]:
+def _unpublished(visit: PageContext) -> list[str]:
     """Return the department's sources whose datasets are not on the ledger."""
     own, view = visit.service.author.department, visit.service.node.view()
     return [name for name in visit.service.sources.datasets if dataset(view, own, name) is None]
@@ -79,7 +79,7 @@ def _fits(known: Dataset, names: list[str]) -> bool:
     return all(name in text for name in names)
 
 
-async def _dataset(visit: Visit) -> Shown:
+async def _dataset(visit: PageContext) -> PageResponse:
     """Show one dataset, or request a grant for it."""
     refused = None
     if visit.sent:
@@ -92,7 +92,7 @@ async def _dataset(visit: Visit) -> Shown:
     return await run_sync(_shown, visit, refused)
 
 
-async def _ask(visit: Visit) -> str:
+async def _ask(visit: PageContext) -> str:
     """Request a grant. Returns its id. Raises Problem."""
     if visit.token.role != "steward":
         raise Problem("wrong-role", "", roles=("steward",))
@@ -113,7 +113,7 @@ async def _ask(visit: Visit) -> str:
     if faults:
         raise faulty(faults)
     try:
-        wanted = GrantWanted.model_validate(
+        wanted = GrantRequestBody.model_validate(
             {
                 "provider": visit.named["publisher"],
                 "dataset": visit.named["name"],
@@ -130,18 +130,18 @@ async def _ask(visit: Visit) -> str:
         raise fault_of(error) from None
     options = WriteOptions(wait="certified", dry_run=False, key=str(typed.get("once", "")) or None)
     done = await request_grant(visit.service, visit.token, wanted, options)
-    assert isinstance(done, Written), "it was no trial"
+    assert isinstance(done, WriteResult), "it was no trial"
     return done.record_id
 
 
-def _shown(visit: Visit, refused: Problem | None) -> Shown:
+def _shown(visit: PageContext, refused: Problem | None) -> PageResponse:
     publisher, name = visit.named["publisher"], visit.named["name"]
     now_ms = visit.service.node.ledger_clock.now_ms()
     with snapshot_of(visit.service) as view:
         known = dataset(view, publisher, name)
         if known is None:
             place = f"{publisher}/{name}"
-            raise Problem("not-found", Text("there is no dataset %(name)s", name=place))
+            raise Problem("not-found", LocalizedText("there is no dataset %(name)s", name=place))
         described = parse_description(read_document(view.reader.get, known.document))
         readers = [
             each

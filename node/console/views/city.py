@@ -18,9 +18,9 @@ from contracts.grants import grant, turn
 from node.console.city_svg import FEW, DrawnLine, State, draw_city
 from node.console.grant_cache import OpenGrants
 from node.console.i18n import N_
-from node.console.page_context import Shown, Visit, WebPage
+from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.views.grant_history import title_of
-from node.errors import Text
+from node.errors import LocalizedText
 from node.http.pagination import snapshot_of
 from node.http.problems import Problem
 from node.storage.leveldb import StateView
@@ -92,7 +92,7 @@ class Register(NamedTuple):
     worst: tuple[str, ...]
 
 
-class Owed(NamedTuple):
+class PendingDecision(NamedTuple):
     """A decision on a request for data. due_ms: Unix time of its deadline."""
 
     due_ms: int
@@ -135,7 +135,7 @@ class CityNames:
         return str(known.request.description or known.request.purpose)
 
 
-def _city(visit: Visit) -> Shown:
+def _city(visit: PageContext) -> PageResponse:
     service = visit.service
     tallies, now_ms = service.tallies, service.node.ledger_clock.now_ms()
     assert tallies is not None, "a node with pages counts"
@@ -165,7 +165,7 @@ def _city(visit: Visit) -> Shown:
         owed = [] if choice.day or choice.lost else sorted(_owed(visit.open_grants, view, now_ms))
         registers = {use.line.provider: names.department(use.line.provider) for use in week}
     if choice.lost and choice.lost not in registers:
-        text = Text("nobody read from %(name)s in the last seven days", name=choice.lost)
+        text = LocalizedText("nobody read from %(name)s in the last seven days", name=choice.lost)
         raise Problem("not-found", text)
     return visit.show(
         "city.html",
@@ -202,12 +202,14 @@ def _changed(changes: Iterable[Change]) -> tuple[list[GrantNames], list[GrantNam
     return began, ended
 
 
-def _owed(open_grants: OpenGrants, view: StateView, now_ms: int) -> Iterator[Owed]:
+def _owed(open_grants: OpenGrants, view: StateView, now_ms: int) -> Iterator[PendingDecision]:
     """Yield the decisions that departments owe each other."""
     for known in open_grants.waiting(view, now_ms=now_ms):
         found = turn(view, known, time_ms=now_ms)
         if found is not None and found.due_ms:
-            yield Owed(found.due_ms, found.departments, known.consumer, title_of(view, known))
+            yield PendingDecision(
+                found.due_ms, found.departments, known.consumer, title_of(view, known)
+            )
 
 
 def iso_day(time_ms: int) -> str:
@@ -235,10 +237,10 @@ def _choice(query: Mapping[str, str], offset_ms: int, now_ms: int) -> Choice:
     try:
         since_ms = (date.fromisoformat(day) - date(1970, 1, 1)).days * DAY_MS - offset_ms
     except ValueError:
-        text = Text("%(day)s is no day, as 2027-01-31", day=day)
+        text = LocalizedText("%(day)s is no day, as 2027-01-31", day=day)
         raise Problem("invalid-request", text) from None
     if not 0 <= since_ms <= now_ms:
-        raise Problem("invalid-request", Text("%(day)s is not in the past", day=day))
+        raise Problem("invalid-request", LocalizedText("%(day)s is not in the past", day=day))
     until_ms = min(since_ms + DAY_MS, now_ms)
     return Choice(day, "", since_ms, until_ms, _week_until(until_ms, offset_ms))
 
@@ -308,7 +310,7 @@ def _state(line: GrantNames, usage: Usage, choice: Choice, began: Collection[Gra
     return "new" if line in began else "flows"
 
 
-def _drawing(visit: Visit, rows: Iterable[CityLine], choice: Choice) -> Markup:
+def _drawing(visit: PageContext, rows: Iterable[CityLine], choice: Choice) -> Markup:
     def say(kind: str, number: int) -> str:
         text = SAID.get(kind, "")
         return text and visit._(text, number=visit.words.number(number))

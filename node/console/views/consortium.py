@@ -11,14 +11,14 @@ from contracts.consortium import SETTINGS
 from contracts.governance import Proposal, is_open, open_proposals, proposal
 from contracts.state import PROPOSALS_LIST
 from ledger import store_keys
-from node.console.i18n import N_, Words
-from node.console.page_context import Shown, Visit, WebPage
-from node.errors import Text
+from node.console.i18n import N_, Translator
+from node.console.page_context import PageContext, PageResponse, WebPage
+from node.errors import LocalizedText
 from node.http.authorization import whole_id
 from node.http.pagination import snapshot_of
 from node.http.problems import Problem
 from node.http.routes.consortium import cast_ballot, consortium, proposal_view
-from node.http.schemas.consortium import BallotWanted, MemberView, ProposalView
+from node.http.schemas.consortium import MemberView, ProposalView, VoteBody
 from node.http.submit import WriteOptions
 from node.storage.leveldb import StateView
 
@@ -68,7 +68,7 @@ ROLES = {
 """Roles of nodes."""
 
 
-def amount(words: Words, name: str, value: int) -> str:
+def amount(words: Translator, name: str, value: int) -> str:
     """Write the value of a setting. Those whose name ends so are in milliseconds."""
     return words.span(value) if name.endswith("-ms") else words.number(value)
 
@@ -104,7 +104,7 @@ class Titles:
         )
         return self.of(str(name))
 
-    def deed(self, words: Words, action: Mapping[str, Any]) -> str:
+    def deed(self, words: Translator, action: Mapping[str, Any]) -> str:
         """Return what a proposal wants to be done, in a sentence."""
         sentence = ACTIONS[action["action"]]
         match action:
@@ -118,7 +118,7 @@ class Titles:
         return words(sentence, what=self.about(action))
 
 
-def _page(visit: Visit, refused: Problem | None = None) -> Shown:
+def _page(visit: PageContext, refused: Problem | None = None) -> PageResponse:
     known = consortium(visit.service, visit.token)
     titles = Titles(known.departments)
     now_ms = visit.service.node.ledger_clock.now_ms()
@@ -161,15 +161,17 @@ def _past(view: StateView, now_ms: int) -> Iterator[Proposal]:
             yield known
 
 
-async def _vote(visit: Visit) -> Shown:
+async def _vote(visit: PageContext) -> PageResponse:
     """Cast this department's ballot, and return to the proposal."""
     if visit.sent:
         proposal_id = str(visit.typed.get("proposal", ""))
         choice = visit.typed.get("approves")
         if choice not in ("yes", "no"):
-            raise Problem("invalid-request", Text("a ballot is for a proposal or against it"))
+            raise Problem(
+                "invalid-request", LocalizedText("a ballot is for a proposal or against it")
+            )
         options = WriteOptions(wait="certified", dry_run=False, key=None)
-        wanted = BallotWanted(approves=choice == "yes")
+        wanted = VoteBody(approves=choice == "yes")
         try:
             whole = await run_sync(lambda: whole_id(visit.service, proposal_id, what="proposal"))
             await cast_ballot(visit.service, visit.token, whole, wanted, options)

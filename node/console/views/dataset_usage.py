@@ -11,7 +11,7 @@ from itertools import islice
 from audit.reports.usage_stats import GrantUse, Usage
 from contracts.catalogue import PEOPLES_USES, Dataset
 from contracts.grants import Grant, grant
-from node.console.page_context import Shown, Visit, WebPage
+from node.console.page_context import PageContext, PageResponse, WebPage
 from node.console.views.grant_history import title_of
 from node.console.views.service_levels import PERIODS, period_of, tallies_of, total
 from node.http.pagination import offered, snapshot_of
@@ -59,7 +59,7 @@ def assets_of(
     return found
 
 
-def _assets(visit: Visit) -> Shown:
+def _assets(visit: PageContext) -> PageResponse:
     tallies = tallies_of(visit)
     with snapshot_of(visit.service) as view:
         period = period_of(visit, view)

@@ -20,14 +20,14 @@ from ledger.store_keys import (
 )
 from ledger.types import LeafIndex
 from node.console.i18n import N_
-from node.console.page_context import Shown, Visit, WebPage, check_texts
+from node.console.page_context import PageContext, PageResponse, WebPage, check_texts
 from node.console.views.grant_history import title_at
 from node.http.pagination import height_of_leaf, snapshot_of
 from node.http.problems import Problem
 from node.http.routes.exchanges import find_exchanges, show_exchange
-from node.http.schemas.sharing import AskedExchange
+from node.http.schemas.sharing import ExchangeSummary
 from node.replica.ports import StoreReader
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 SHOWN_MAX = 20
 """Exchanges of a case on one page."""
@@ -44,7 +44,7 @@ ENDS = ("exchange.acknowledgements", "exchange.voids")
 
 
 @dataclass(frozen=True, slots=True)
-class Course:
+class ExchangeTimeline:
     """The stations of an exchange. Times are Unix milliseconds, None if it did not get there.
 
     title: of its dataset.
@@ -53,7 +53,7 @@ class Course:
     is_searched: whether all records that may have this end were searched.
     """
 
-    asked: AskedExchange
+    asked: ExchangeSummary
     title: str
     receipt_ms: int | None = None
     certified_ms: int | None = None
@@ -62,9 +62,9 @@ class Course:
     is_searched: bool = True
 
 
-async def _page(visit: Visit) -> Shown:
+async def _page(visit: PageContext) -> PageResponse:
     """Look up what a person typed. The look leaves a record, so it takes a form and no address."""
-    found: Sequence[AskedExchange] = ()
+    found: Sequence[ExchangeSummary] = ()
     more, refused = False, None
     wanted, reason = (str(visit.typed.get(name, "")).strip() for name in ("wanted", "reason"))
     if visit.sent and wanted:
@@ -85,7 +85,9 @@ async def _page(visit: Visit) -> Shown:
     )
 
 
-async def _find(visit: Visit, wanted: str, reason: str) -> tuple[Sequence[AskedExchange], bool]:
+async def _find(
+    visit: PageContext, wanted: str, reason: str
+) -> tuple[Sequence[ExchangeSummary], bool]:
     """Return the exchanges with an id or a case, and whether there are more. Raises Problem."""
     service, person = visit.service, visit.token
     check_texts([reason])
@@ -100,7 +102,7 @@ async def _find(visit: Visit, wanted: str, reason: str) -> tuple[Sequence[AskedE
         return [], False
 
 
-def _course(service: Service, asked: AskedExchange, courses: int) -> Course:
+def _course(service: Department, asked: ExchangeSummary, courses: int) -> ExchangeTimeline:
     """Find the stations of an exchange on the ledger. Blocks.
 
     courses: how many the page shows. They share its limits.
@@ -108,11 +110,11 @@ def _course(service: Service, asked: AskedExchange, courses: int) -> Course:
     with snapshot_of(service) as view:
         title = title_at(view, asked.dataset)
         if asked.receipt_record is None:
-            return Course(asked, title)
+            return ExchangeTimeline(asked, title)
         reader = view.reader
         place = find_record(reader.get, bytes.fromhex(asked.receipt_record))
         if place is None:
-            return Course(asked, title)
+            return ExchangeTimeline(asked, title)
         receipt_ms = parse_leaf(read_leaf(reader.get, place.leaf_index)).header.created_ms
         certified_ms = _block_ms(reader, place.height)
         parties = (service.author.department, asked.dataset.partition("/")[0])
@@ -124,8 +126,8 @@ def _course(service: Service, asked: AskedExchange, courses: int) -> Course:
             if item is not None:
                 end_ms = _block_ms(reader, height_of_leaf(reader, leaf_index))
                 void = item.reason if isinstance(item, Void) else ""
-                return Course(asked, title, receipt_ms, certified_ms, end_ms, void)
-        return Course(asked, title, receipt_ms, certified_ms, is_searched=is_searched)
+                return ExchangeTimeline(asked, title, receipt_ms, certified_ms, end_ms, void)
+        return ExchangeTimeline(asked, title, receipt_ms, certified_ms, is_searched=is_searched)
 
 
 def _following(

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from contracts.catalogue import parse_description
 from contracts.consortium import member
 from ledger.store_keys import read_document
-from node.console.page_context import Shown, Visit, WebPage
+from node.console.page_context import PageContext, PageResponse, WebPage
 from node.http.pagination import offered, snapshot_of
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 WANTED_MAX = 100
 """Fields of a form that are looked for at once."""
@@ -49,7 +49,7 @@ class FormField:
         return is_part or (bool(self._words) and self._words <= words)
 
 
-def _page(visit: Visit) -> Shown:
+def _page(visit: PageContext) -> PageResponse:
     text = str(visit.typed.get("fields", ""))
     wanted = list(dict.fromkeys(filter(None, map(str.strip, re.split(r"[\n\t;]+", text)))))
     found: dict[str, list[HeldField]] = {each: [] for each in wanted[:WANTED_MAX]}
@@ -72,7 +72,7 @@ def _page(visit: Visit) -> Shown:
     )
 
 
-def _offered(service: Service) -> Iterator[HeldField]:
+def _offered(service: Department) -> Iterator[HeldField]:
     """Yield each field of each dataset that is offered. Blocks."""
     with snapshot_of(service) as view:
         for known in offered(view):

@@ -12,7 +12,7 @@ from ledger.store_keys import find_record, place_of, read_leaf
 from node.storage.leveldb import StateView
 
 
-class Done(NamedTuple):
+class HistoryEntry(NamedTuple):
     """One act. record_id: in hexadecimal. kind: of the record, without its first word.
 
     said: a reason, question or answer.
@@ -27,7 +27,7 @@ class Done(NamedTuple):
     height: int
 
 
-def newest_acts(view: StateView, known: Grant, count: int) -> list[Done]:
+def newest_acts(view: StateView, known: Grant, count: int) -> list[HistoryEntry]:
     """Return the newest acts on a grant, the newest first. count: how many at most."""
     place = place_of(acts_list(known.grant_id))
     found = []
@@ -41,7 +41,7 @@ def newest_acts(view: StateView, known: Grant, count: int) -> list[Done]:
         said = getattr(body, "reason", "") or getattr(body, "findings", "")
         word = header.kind.partition(".")[2]
         found.append(
-            Done(
+            HistoryEntry(
                 item[:32].hex(),
                 word,
                 header.department,

@@ -29,8 +29,15 @@ from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.codec import Format
 from ledger.store_keys import find_record, place_of, read_document
-from node.console.i18n import N_, Words
-from node.console.page_context import Shown, Visit, WebPage, check_texts, end_typed, faulty
+from node.console.i18n import N_, Translator
+from node.console.page_context import (
+    PageContext,
+    PageResponse,
+    WebPage,
+    check_texts,
+    end_typed,
+    faulty,
+)
 from node.console.views.grant_history import newest_acts, title_of
 from node.console.views.partial_approval import NAMES, amounts, part_typed
 from node.exchange.auto_approval import ACTOR as POLICY_ENGINE
@@ -41,7 +48,7 @@ from node.http.problems import Problem
 from node.http.routes.grants import approve_grant
 from node.http.submit import WriteOptions, write
 from node.storage.leveldb import StateView
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 MACHINES = (POLICY_ENGINE, GATEWAY)
 """Actors of a node that are no people."""
@@ -83,7 +90,7 @@ class Before(NamedTuple):
     seen: int
 
 
-async def _request(visit: Visit) -> Shown:
+async def _request(visit: PageContext) -> PageResponse:
     """Show a request, or sign the decision that was sent."""
     grant_id = bytes.fromhex(whole_id(visit.service, visit.named["grant_id"], what="grant"))
     refused = None
@@ -99,13 +106,13 @@ async def _request(visit: Visit) -> Shown:
     return await run_sync(_shown, visit, grant_id, refused)
 
 
-def _has_changed(visit: Visit, grant_id: bytes) -> bool:
+def _has_changed(visit: PageContext, grant_id: bytes) -> bool:
     """Return True if somebody else has acted since the person saw the request."""
     known = grant(visit.service.node.view(), grant_id)
     return known is not None and visit.typed.get("seen") != str(known.acts.count)
 
 
-async def _sign(visit: Visit, grant_id: bytes) -> None:
+async def _sign(visit: PageContext, grant_id: bytes) -> None:
     """Write a decision to the ledger. Raises Problem.
 
     The form names the version and the number of acts that the person saw. If there are more by now,
@@ -146,7 +153,7 @@ async def _sign(visit: Visit, grant_id: bytes) -> None:
     await write(visit.service, visit.token, options, kind=kind, body=body)
 
 
-def _renewed(visit: Visit, known: Grant) -> GrantAmend:
+def _renewed(visit: PageContext, known: Grant) -> GrantAmend:
     """Ask for the same data until the day that was typed. Raises Problem."""
     faults: dict[str, str] = {}
     until_ms = end_typed(visit, faults)
@@ -161,7 +168,7 @@ def _renewed(visit: Visit, known: Grant) -> GrantAmend:
 
 
 def _record(
-    decision: str, grant_id: bytes, version: int, said: str, words: Words
+    decision: str, grant_id: bytes, version: int, said: str, words: Translator
 ) -> tuple[str, Format]:
     """Return kind and body of the record of a decision. Raises Problem.
 
@@ -184,7 +191,7 @@ def _record(
     raise faulty({"decision": words(N_("Choose one of these."))})
 
 
-def _shown(visit: Visit, grant_id: bytes, refused: Problem | None) -> Shown:
+def _shown(visit: PageContext, grant_id: bytes, refused: Problem | None) -> PageResponse:
     """Show the request as it stands now. refused: why a decision was not signed."""
     service = visit.service
     own = service.author.department
@@ -258,7 +265,7 @@ def _so_far(known: Grant) -> GrantRequest:
     return known.pending.allowed or known.asked
 
 
-def _unsent(visit: Visit, *, ends: bool) -> str:
+def _unsent(visit: PageContext, *, ends: bool) -> str:
     """Return the text that a person typed for a decision that the page does not offer any more.
 
     ends: whether it offers to end the grant.
@@ -295,7 +302,7 @@ def _rows(view: StateView, known: Grant, in_force: Sequence[Grant]) -> list[Row]
     return sorted(rows, key=lambda row: not (row.now or row.then))
 
 
-def _before(service: Service, view: StateView, known: Grant) -> Before | None:
+def _before(service: Department, view: StateView, known: Grant) -> Before | None:
     """Return the use of the newest grant of the same data that the consumer has used, or None."""
     candidates = [known] if known.exchanges else []
     place = place_of(held_list(known.consumer, known.request.provider, known.request.dataset))
@@ -316,7 +323,7 @@ def _before(service: Service, view: StateView, known: Grant) -> Before | None:
     return Before(used, unasked, seen)
 
 
-def _fields_asked(service: Service, view: StateView, known: Grant) -> tuple[set[str], int]:
+def _fields_asked(service: Department, view: StateView, known: Grant) -> tuple[set[str], int]:
     """Return the fields that the newest exchanges under a grant asked for, and their number.
 
     The vault of the provider's node has them. The ledger has only commitments.

@@ -3,11 +3,11 @@
 from typing import NamedTuple
 
 from contracts.calendars import DAY_MS
-from contracts.grants import Grant, Turn, ended, turn
+from contracts.grants import Grant, NextAction, ended, turn
 from ledger.quotas import shared
 from node.console.i18n import N_
-from node.console.page_context import Shown, Visit, WebPage
-from node.console.views.grant_history import Done, newest_acts, title_of
+from node.console.page_context import PageContext, PageResponse, WebPage
+from node.console.views.grant_history import HistoryEntry, newest_acts, title_of
 from node.http.pagination import snapshot_of
 from node.privacy.inquiries import ANSWER_MS, TOPIC
 from node.storage.leveldb import StateView
@@ -24,16 +24,16 @@ class WaitingGrant(NamedTuple):
 
     grant: Grant
     title: str
-    turn: Turn
-    last: Done
+    turn: NextAction
+    last: HistoryEntry
 
 
-def _waiting(visit: Visit) -> Shown:
+def _waiting(visit: PageContext) -> PageResponse:
     """List what this department has to do, what others do for it, and what ends soon."""
     own = visit.service.author.department
     now_ms = visit.service.node.ledger_clock.now_ms()
-    mine: list[tuple[Grant, Turn]] = []
-    others: list[tuple[Grant, Turn]] = []
+    mine: list[tuple[Grant, NextAction]] = []
+    others: list[tuple[Grant, NextAction]] = []
     ending: list[Grant] = []
     with snapshot_of(visit.service) as view:
         for known in visit.open_grants.of(view, own, now_ms=now_ms, until_ms=now_ms + SOON_MS):
@@ -67,12 +67,12 @@ def _waiting(visit: Visit) -> Shown:
         )
 
 
-def _by_deadline(each: tuple[Grant, Turn]) -> tuple[int, bytes]:
+def _by_deadline(each: tuple[Grant, NextAction]) -> tuple[int, bytes]:
     """Return the order of a row: questions to answer have no deadline, and others wait for them."""
     return each[1].due_ms or 0, each[0].grant_id
 
 
-def _described(view: StateView, known: Grant, found: Turn) -> WaitingGrant:
+def _described(view: StateView, known: Grant, found: NextAction) -> WaitingGrant:
     return WaitingGrant(known, title_of(view, known), found, newest_acts(view, known, 1)[0])
 
 

@@ -23,21 +23,21 @@ from contracts.calendars import DAY_MS
 from contracts.catalogue import Description, dataset, parse_description
 from contracts.inquiries import QuestionAsk
 from contracts.issuers import issuers
-from ledger.quotas import Kept
+from ledger.quotas import FairEvictionIndex
 from ledger.store_keys import read_document
 from node.console import csrf
 from node.console.inquiry_cache import KnownQuestions
 from node.console.login import is_secure
-from node.console.oidc import OpenIdClient, Registered, issuer_of
-from node.console.page_context import EVERYBODY, Shown, Visit, WebPage, written
+from node.console.oidc import ClientRegistration, OpenIdClient, issuer_of
+from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage, written
 from node.console.sessions import CookieSigner
 from node.console.views.city import iso_day
 from node.credentials.tokens import Token
-from node.errors import Text
+from node.errors import LocalizedText
 from node.http.pagination import snapshot_of
 from node.http.problems import Problem
 from node.http.routes import my_data
-from node.http.schemas.my_data import ListedUseView, PersonsUsesView, UsesWanted
+from node.http.schemas.my_data import AccessLogRequest, ListedUseView, PersonsUsesView
 from node.http.submit import WriteOptions, write
 from node.peers.rpc import PeerUnavailable, RpcError
 from node.privacy.id_token import SIGN_IN_MS
@@ -49,7 +49,7 @@ from node.privacy.inquiries import (
     AskedQuestion,
     PersonsQuestion,
 )
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 HOME = "/my-data"
 COOKIE = "concordat-my-data"
@@ -80,10 +80,10 @@ class HeldList:
     """The list of a person who is signed in.
 
     key: in her cookie. mark: in addresses, no secret. csrf_token: in her forms.
-    name: hers, as the issuer says. issuer: its URL. by: stands for her, as in `SignedIn`. until_ms:
-    until when her sign-in counts. file: the answer of the offices, JSON.
-    questions: hers, by office. sent: questions by the form from which they came, so that each
-    counts once. asking: the task that asks the offices.
+    name: hers, as the issuer says. issuer: its URL. by: stands for her, as in `VerifiedSubject`.
+    until_ms: until when her sign-in counts. file: the answer of the offices, JSON. questions: hers,
+    by office. sent: questions by the form from which they came, so that each counts once. asking:
+    the task that asks the offices.
     """
 
     name: str
@@ -116,11 +116,13 @@ class Lists:
         self.signer = signer
         self.questions = questions
         self._held: dict[str, HeldList] = {}
-        self._shares: Kept[str, str] = Kept(count_max=LISTS_MAX, size_max=LISTS_BYTES_MAX)
-        self._clients: LRUCache[Registered, OpenIdClient] = LRUCache(CLIENTS_MAX)
+        self._shares: FairEvictionIndex[str, str] = FairEvictionIndex(
+            count_max=LISTS_MAX, size_max=LISTS_BYTES_MAX
+        )
+        self._clients: LRUCache[ClientRegistration, OpenIdClient] = LRUCache(CLIENTS_MAX)
         self._clients_lock = Lock()
 
-    def client(self, known: Registered) -> OpenIdClient:
+    def client(self, known: ClientRegistration) -> OpenIdClient:
         """Return this portal at an issuer."""
         with self._clients_lock:
             if known not in self._clients:
@@ -147,24 +149,24 @@ class Lists:
         self._held.pop(key, None)
 
 
-def _lists(visit: Visit) -> Lists:
+def _lists(visit: PageContext) -> Lists:
     lists: Lists = visit.request.app.lists
     return lists
 
 
-async def _in_thread(visit: Visit, work: Callable[..., Result], *arguments: Any) -> Result:
+async def _in_thread(visit: PageContext, work: Callable[..., Result], *arguments: Any) -> Result:
     """Call a function in one of the few threads for people without a session of the department."""
     found: Result = await visit.request.app.in_thread(visit, work, *arguments)
     return found
 
 
-def _held(visit: Visit) -> HeldList | None:
+def _held(visit: PageContext) -> HeldList | None:
     """Return the list of the person who is signed in here, or None."""
     now_ms = visit.service.node.clock.now_ms()
     return _lists(visit).find(visit.request.cookies.get(COOKIE, ""), now_ms)
 
 
-def _cookie(visit: Visit, value: str, seconds: int) -> tuple[str, str]:
+def _cookie(visit: PageContext, value: str, seconds: int) -> tuple[str, str]:
     address = visit.service.node.config.console.address
     more = "; Secure" if address.startswith("https://") or is_secure(visit.request) else ""
     said = f"{COOKIE}={value}; Path={HOME}; HttpOnly; SameSite=Strict; Max-Age={seconds}"
@@ -174,12 +176,12 @@ def _cookie(visit: Visit, value: str, seconds: int) -> tuple[str, str]:
 # Sign-in
 
 
-def _issuers(service: Service) -> list[Registered]:
+def _issuers(service: Department) -> list[ClientRegistration]:
     """Return this department's portal at each issuer that the ledger names for it."""
     config = service.node.config
     secret = config.console.my_data_secret_file
     return [
-        Registered(
+        ClientRegistration(
             issuer=known.url,
             client_id=portal.client_id,
             secret_file=config.base / secret if secret else None,
@@ -194,11 +196,11 @@ def _issuers(service: Service) -> list[Registered]:
     ]
 
 
-def _client(visit: Visit, issuer: str) -> OpenIdClient:
+def _client(visit: PageContext, issuer: str) -> OpenIdClient:
     for known in _issuers(visit.service):
         if issuer in ("", known.issuer):
             return _lists(visit).client(known)
-    raise Problem("not-found", Text("nobody can sign in here to see the uses of her data"))
+    raise Problem("not-found", LocalizedText("nobody can sign in here to see the uses of her data"))
 
 
 @contextlib.contextmanager
@@ -212,15 +214,15 @@ def _for_people() -> Iterator[None]:
         raise Problem("own-sign-in-failed", problem.detail, code=problem.code) from None
 
 
-async def _leave(visit: Visit) -> Shown:
+async def _leave(visit: PageContext) -> PageResponse:
     """Send the person to her issuer."""
     client = _client(visit, visit.query.get("issuer", ""))
     with _for_people():
         address, state = await client.begin(HOME)
-    return Shown(address=address, status=303, headers=(client.state_cookie(state),))
+    return PageResponse(address=address, status=303, headers=(client.state_cookie(state),))
 
 
-async def _return(visit: Visit) -> Shown:
+async def _return(visit: PageContext) -> PageResponse:
     """Begin to ask the offices for a person who comes back from her issuer."""
     lists = _lists(visit)
     client = _client(visit, issuer_of(visit.request, lists.signer) or "unknown")
@@ -235,13 +237,15 @@ async def _return(visit: Visit) -> Shown:
     held.asking = asyncio.create_task(_fetch(visit.service, lists, held))
     headers = (_cookie(visit, held.key, SIGN_IN_MS // 1000), client.state_cookie(""))
     # The cookie is for requests from this site alone, and this one came from another.
-    return Shown("opening.html", {"address": HOME, "query": ""}, headers=headers)
+    return PageResponse("opening.html", {"address": HOME, "query": ""}, headers=headers)
 
 
-async def _fetch(service: Service, lists: Lists, held: HeldList) -> None:
+async def _fetch(service: Department, lists: Lists, held: HeldList) -> None:
     """Ask the offices for a person's list, and for their answers to her. Raises Problem."""
     clock = service.node.clock
-    shown = await my_data.uses(service, _portal(clock.now_ms()), UsesWanted(sign_in=held.sign_in))
+    shown = await my_data.uses(
+        service, _portal(clock.now_ms()), AccessLogRequest(sign_in=held.sign_in)
+    )
     held.file = (FORMAT + shown.model_dump_json()[1:]).encode()
     await _hear(service, held, await run_sync(_asked, service, lists.questions))
     if lists.find(held.key, clock.now_ms()) is held:  # else she has signed out meanwhile
@@ -252,7 +256,7 @@ def _portal(now_ms: int) -> Token:
     return Token("my-data", "portal", "", now_ms + SIGN_IN_MS)
 
 
-def _sign_out(visit: Visit) -> Shown:
+def _sign_out(visit: PageContext) -> PageResponse:
     """End the list here, and the sign-in at the issuer: the next person may sit at this browser."""
     held = _held(visit)
     if held is None or not _is_from(visit, held):
@@ -263,11 +267,11 @@ def _sign_out(visit: Visit) -> Shown:
     with contextlib.suppress(Problem):  # ballots may have ended the issuer
         there = _client(visit, held.issuer).sign_out_address()
     if there is None:
-        return Shown(address=HOME, status=303, headers=gone)
-    return Shown("opening.html", {"address": there, "query": ""}, headers=gone)
+        return PageResponse(address=HOME, status=303, headers=gone)
+    return PageResponse("opening.html", {"address": there, "query": ""}, headers=gone)
 
 
-def _is_from(visit: Visit, held: HeldList) -> bool:
+def _is_from(visit: PageContext, held: HeldList) -> bool:
     """Return True if a form is from this person's page."""
     return visit.sent and csrf.has_valid_token(visit.typed, held.csrf_token)
 
@@ -293,14 +297,14 @@ class ShownOffice(NamedTuple):
     uses: list[ShownUse]
 
 
-async def _page(visit: Visit) -> Shown:
+async def _page(visit: PageContext) -> PageResponse:
     held = await _answered(visit)
     if held is None:
         return await _ended(visit, status=200)
     return await _in_thread(visit, _listed, visit, held)
 
 
-async def _answered(visit: Visit) -> HeldList | None:
+async def _answered(visit: PageContext) -> HeldList | None:
     """Return the person's list once the offices have answered. Raises Problem if they cannot."""
     held = _held(visit)
     if held is not None and held.asking is not None:
@@ -312,7 +316,7 @@ async def _answered(visit: Visit) -> HeldList | None:
     return _held(visit)  # she may have signed out meanwhile
 
 
-def _listed(visit: Visit, held: HeldList) -> Shown:
+def _listed(visit: PageContext, held: HeldList) -> PageResponse:
     """Show the list, by office. Blocks."""
     view, now_ms = held.view, visit.service.node.clock.now_ms()
     by_office: dict[str, list[ShownUse]] = {}
@@ -350,7 +354,7 @@ def _listed(visit: Visit, held: HeldList) -> Shown:
     )
 
 
-def _in_words(service: Service, uses: Sequence[ListedUseView]) -> list[ShownUse]:
+def _in_words(service: Department, uses: Sequence[ListedUseView]) -> list[ShownUse]:
     """Say in the words of each dataset what was read. Blocks.
 
     The office had to know the person's number before. So it is named only if it read nothing else.
@@ -376,17 +380,17 @@ def _year(uses: Sequence[ShownUse], now_ms: int) -> str:
     return "".join(f"M{YEAR_DAYS - day} 3V21" for day in sorted(days) if 0 <= day < YEAR_DAYS)
 
 
-async def _file(visit: Visit) -> Shown:
+async def _file(visit: PageContext) -> PageResponse:
     """Give the list with its proofs to the person whose page asks for it."""
     held = await _named(visit)
     if held is None:
-        raise Problem("not-found", Text("this list has ended; sign in again"))
+        raise Problem("not-found", LocalizedText("this list has ended; sign in again"))
     day = iso_day(visit.service.node.clock.now_ms())
     disposition = ("Content-Disposition", f'attachment; filename="my-data-{day}.json"')
-    return Shown(file=held.file, kind="application/json", headers=(disposition,))
+    return PageResponse(file=held.file, kind="application/json", headers=(disposition,))
 
 
-async def _named(visit: Visit) -> HeldList | None:
+async def _named(visit: PageContext) -> HeldList | None:
     """Return the person's list if the address is from her own page, and not from an earlier one."""
     held = await _answered(visit)
     return held if held is not None and visit.query.get("of") == held.mark else None
@@ -395,7 +399,7 @@ async def _named(visit: Visit) -> HeldList | None:
 # One use, and questions about it
 
 
-async def _use(visit: Visit) -> Shown:
+async def _use(visit: PageContext) -> PageResponse:
     """Show one use, or ask the office about it."""
     held = await _named(visit)
     if held is None or (visit.sent and not _is_from(visit, held)):
@@ -403,7 +407,7 @@ async def _use(visit: Visit) -> Shown:
     uses = (await _in_thread(visit, lambda: held.view)).uses
     number = visit.named["number"]
     if not number.isdecimal() or len(number) > 6 or int(number) >= len(uses):
-        raise Problem("not-found", Text("this list has no such use"))
+        raise Problem("not-found", LocalizedText("this list has no such use"))
     use, refused = uses[int(number)], None
     [shown] = await _in_thread(visit, _in_words, visit.service, [use])
     if visit.sent:
@@ -427,7 +431,7 @@ async def _use(visit: Visit) -> Shown:
     )
 
 
-async def _ended(visit: Visit, status: int = 401) -> Shown:
+async def _ended(visit: PageContext, status: int = 401) -> PageResponse:
     """Ask the person to sign in, and show her what she typed."""
     text = str(visit.typed.get("text", ""))
     known = await _in_thread(visit, _issuers, visit.service)
@@ -443,7 +447,7 @@ _REFUSED = {
 """Kinds of problems by the code with which an office refuses a question."""
 
 
-async def _ask(visit: Visit, held: HeldList, use: ListedUseView) -> None:
+async def _ask(visit: PageContext, held: HeldList, use: ListedUseView) -> None:
     """Give a question to the office, and note on the ledger that it was asked. Raises Problem."""
     text = written(visit.typed, "text", most=TEXT_MAX)
     once = str(visit.typed.get("once", ""))[:100]
@@ -476,7 +480,7 @@ async def _ask(visit: Visit, held: HeldList, use: ListedUseView) -> None:
     await _hear(service, held, [use.consumer])
 
 
-async def _hear(service: Service, held: HeldList, offices: Sequence[str]) -> None:
+async def _hear(service: Department, held: HeldList, offices: Sequence[str]) -> None:
     """Fetch the person's questions and their answers from offices."""
     answers = await asyncio.gather(
         *(service.asking.answers(each, held.sign_in) for each in offices)
@@ -484,7 +488,7 @@ async def _hear(service: Service, held: HeldList, offices: Sequence[str]) -> Non
     held.questions.update(zip(offices, answers, strict=True))
 
 
-def _asked(service: Service, questions: KnownQuestions) -> list[str]:
+def _asked(service: Department, questions: KnownQuestions) -> list[str]:
     """Return all offices that people asked here. Blocks.
 
     A choice by the uses of her data would tell an office that it has her among rows without names.

@@ -1,13 +1,13 @@
 """The page of the node: one verdict, then what to do, then every check and the other nodes."""
 
 from node.console.i18n import N_
-from node.console.page_context import Shown, Visit, WebPage
+from node.console.page_context import PageContext, PageResponse, WebPage
 from node.credentials.roles import READERS
 from node.http.routes.health import status
 from node.replica.alarms import ALARMS
 
 
-async def _condition(visit: Visit) -> Shown:
+async def _condition(visit: PageContext) -> PageResponse:
     """Show the verdict of `concordat-node doctor`. The checks are for the event loop alone."""
     service = visit.service
     known = await status(service, visit.token)

@@ -13,13 +13,20 @@ from contracts.grants import grant
 from contracts.inquiries import QuestionState, question
 from ledger.quotas import shared
 from node.console.i18n import N_
-from node.console.page_context import Shown, Visit, WebPage, check_texts, fault_of, written
+from node.console.page_context import (
+    PageContext,
+    PageResponse,
+    WebPage,
+    check_texts,
+    fault_of,
+    written,
+)
 from node.console.views.city import iso_day
 from node.console.views.grant_history import title_at, title_of
 from node.http.authorization import whole_id
 from node.http.pagination import snapshot_of
 from node.http.problems import Problem
-from node.http.routes.oversight import QuestionWanted, answer_question, ask_question, find_alerts
+from node.http.routes.oversight import InquiryBody, answer_question, ask_question, find_alerts
 from node.http.schemas.sharing import Decision
 from node.http.submit import WriteOptions
 from node.privacy.inquiries import ANSWER_MS, TEXT_MAX, TOPIC, HeldQuestion
@@ -63,7 +70,7 @@ class ShownQuestion(NamedTuple):
     title: str
 
 
-async def _oversight(visit: Visit) -> Shown:
+async def _oversight(visit: PageContext) -> PageResponse:
     """Show what stands out, or ask the question that was sent."""
     refused = None
     if visit.sent:
@@ -76,13 +83,13 @@ async def _oversight(visit: Visit) -> Shown:
     return await run_sync(_shown, visit, refused)
 
 
-async def _ask(visit: Visit) -> None:
+async def _ask(visit: PageContext) -> None:
     """Ask for an explanation. Raises Problem."""
     typed = {name: str(value).strip() for name, value in visit.typed.items()}
     check_texts(typed.values())
     since = typed.get("since", "")
     try:
-        wanted = QuestionWanted(
+        wanted = InquiryBody(
             department=typed.get("department", ""),
             topic=typed.get("topic", ""),
             grant_id=typed.get("grant") or None,
@@ -98,7 +105,7 @@ def _options(key: str | None) -> WriteOptions:
     return WriteOptions(wait="certified", dry_run=False, key=key or None)
 
 
-def _shown(visit: Visit, refused: Problem | None) -> Shown:
+def _shown(visit: PageContext, refused: Problem | None) -> PageResponse:
     with snapshot_of(visit.service) as view:
         questions = visit.questions.between(view)
         own = visit.service.author.department
@@ -136,7 +143,7 @@ def _fair_groups(found: list[Group]) -> list[Group]:
     return shared(found, GROUPS_MAX, owner_of=lambda _: next(owners))
 
 
-def _group(visit: Visit, view: StateView, found: Group, offset_ms: int) -> ShownGroup:
+def _group(visit: PageContext, view: StateView, found: Group, offset_ms: int) -> ShownGroup:
     others = shared(found.others, OTHERS_MAX, owner_of=lambda alert: alert.line.provider)
     is_one = len(found.main) == 1 and not others
     return ShownGroup(
@@ -148,7 +155,7 @@ def _group(visit: Visit, view: StateView, found: Group, offset_ms: int) -> Shown
     )
 
 
-def _described(visit: Visit, view: StateView, alert: Alert, offset_ms: int) -> ShownAlert:
+def _described(visit: PageContext, view: StateView, alert: Alert, offset_ms: int) -> ShownAlert:
     line = alert.line
     if visit.token.role == "steward" and line.grant_id:
         where = f"/console/requests/{line.grant_id}"
@@ -165,7 +172,7 @@ def _titled(view: StateView, known: QuestionState) -> ShownQuestion:
     return ShownQuestion(known, "" if about is None else title_of(view, about))
 
 
-async def _question(visit: Visit) -> Shown:
+async def _question(visit: PageContext) -> PageResponse:
     """Show a question to its department, or sign the answer that was sent."""
     question_id = whole_id(visit.service, visit.named["question_id"], what="record")
     persons = await run_sync(_persons, visit, question_id)
@@ -187,7 +194,7 @@ async def _question(visit: Visit) -> Shown:
     return await run_sync(_one, visit, question_id, refused)
 
 
-def _one(visit: Visit, question_id: str, refused: Problem | None) -> Shown:
+def _one(visit: PageContext, question_id: str, refused: Problem | None) -> PageResponse:
     with snapshot_of(visit.service) as view:
         known = question(view, bytes.fromhex(question_id))
         if known is None:
@@ -202,7 +209,7 @@ def _one(visit: Visit, question_id: str, refused: Problem | None) -> Shown:
         )
 
 
-def _persons(visit: Visit, question_id: str) -> QuestionState | None:
+def _persons(visit: PageContext, question_id: str) -> QuestionState | None:
     """Return a question of a person to this department, or None if it is another one."""
     with snapshot_of(visit.service) as view:
         known = question(view, bytes.fromhex(question_id))
@@ -210,7 +217,7 @@ def _persons(visit: Visit, question_id: str) -> QuestionState | None:
     return known if is_ours and known is not None and known.asked.topic == TOPIC else None
 
 
-async def _persons_question(visit: Visit, known: QuestionState) -> Shown:
+async def _persons_question(visit: PageContext, known: QuestionState) -> PageResponse:
     """Show a person's question, or give her the answer that was sent."""
     question_id, asking, refused = known.question_id.hex(), visit.service.asking, None
     held = await run_sync(asking.held, known)
@@ -231,8 +238,8 @@ async def _persons_question(visit: Visit, known: QuestionState) -> Shown:
 
 
 def _persons_shown(
-    visit: Visit, known: QuestionState, held: HeldQuestion | None, refused: Problem | None
-) -> Shown:
+    visit: PageContext, known: QuestionState, held: HeldQuestion | None, refused: Problem | None
+) -> PageResponse:
     with snapshot_of(visit.service) as view:
         about = None if held is None else grant(view, held.asked.question.grant_id)
         return visit.show(

@@ -1,6 +1,7 @@
 """The fields with which a steward approves less than was asked for: an earlier end, lower limits.
 
-An empty field leaves things as they were asked for. `contracts.grants.Part` says what may be less.
+An empty field leaves things as they were asked for. `contracts.grants.PartialApproval` says what
+may be less.
 """
 
 import re
@@ -13,7 +14,7 @@ from starlette.datastructures import FormData
 from contracts.calendars import DAY_MS
 from contracts.grants import GrantRequest
 from contracts.limits import BYTES_LEAST, MINUTES_OF_DAY, ROWS_LEAST, Hours
-from node.console.i18n import N_, Words
+from node.console.i18n import N_, Translator
 from node.console.page_context import fault_of, faulty
 from node.http.schemas.sharing import GrantPart
 
@@ -39,7 +40,7 @@ class Amount(NamedTuple):
 
 
 def amounts(
-    asked: GrantRequest, so_far: GrantRequest, words: Words, *, has_subjects: bool
+    asked: GrantRequest, so_far: GrantRequest, words: Translator, *, has_subjects: bool
 ) -> list[Amount]:
     """Return the numbers that a steward may lower.
 
@@ -85,7 +86,7 @@ NAMES = (
 
 
 def part_typed(
-    typed: FormData, asked: GrantRequest, so_far: GrantRequest, words: Words, *, now_ms: int
+    typed: FormData, asked: GrantRequest, so_far: GrantRequest, words: Translator, *, now_ms: int
 ) -> GrantPart | None:
     """Return the part that a steward approves, or None for the whole.
 
@@ -128,7 +129,7 @@ def _numbers(
     typed: FormData,
     asked: GrantRequest,
     so_far: GrantRequest,
-    words: Words,
+    words: Translator,
     faults: dict[str, str],
 ) -> Iterator[tuple[str, Any]]:
     """Yield the limits that were typed as numbers."""
@@ -155,7 +156,7 @@ def _numbers(
 
 
 def _end(
-    typed: FormData, asked: GrantRequest, words: Words, faults: dict[str, str], *, now_ms: int
+    typed: FormData, asked: GrantRequest, words: Translator, faults: dict[str, str], *, now_ms: int
 ) -> int | None:
     """Return the end that was typed, the first moment after that day."""
     text = _said(typed, "until")
@@ -178,7 +179,7 @@ def _hours(
     typed: FormData,
     asked: GrantRequest,
     so_far: GrantRequest,
-    words: Words,
+    words: Translator,
     faults: dict[str, str],
 ) -> Hours | None:
     """Return the part of the day that was typed."""

@@ -9,10 +9,17 @@ from contracts.catalogue import ABOUT_PERSONS, Dataset, dataset, parse_descripti
 from contracts.consortium import departments_in_force, member, setting
 from ledger.store_keys import read_document
 from node.console.i18n import N_
-from node.console.page_context import Shown, Visit, WebPage, check_texts, fault_of, faulty
+from node.console.page_context import (
+    PageContext,
+    PageResponse,
+    WebPage,
+    check_texts,
+    fault_of,
+    faulty,
+)
 from node.http.problems import Problem
 from node.http.routes.catalogue import change_dataset, propose_dataset, publish_dataset
-from node.http.schemas.sharing import DatasetWanted, SourceProposal
+from node.http.schemas.sharing import DatasetBody, SourceProposal
 from node.http.submit import WriteOptions
 
 CLASSES = ("public", "internal", "personal", "sensitive")
@@ -29,7 +36,7 @@ class OfferedColumn(NamedTuple):
     fixed: bool
 
 
-async def _publish(visit: Visit) -> Shown:
+async def _publish(visit: PageContext) -> PageResponse:
     """Show the columns of a source, or publish the chosen ones as a dataset."""
     name = visit.named["name"]
     refused: Problem | None = None
@@ -53,7 +60,7 @@ async def _publish(visit: Visit) -> Shown:
     return visit.show("publish.html", status=status, refused=refused, warnings=warnings, **values)
 
 
-async def _draft(visit: Visit, name: str) -> SourceProposal:
+async def _draft(visit: PageContext, name: str) -> SourceProposal:
     """Read the columns of the source. If that fails, those of the form that was sent stay."""
     try:
         return await propose_dataset(visit.service, visit.token, name)
@@ -77,7 +84,7 @@ def _unsent(typed: FormData, values: dict[str, Any]) -> str:
     )
 
 
-async def _offer(visit: Visit, name: str) -> list[str]:
+async def _offer(visit: PageContext, name: str) -> list[str]:
     """Publish or change the dataset. Returns warnings about its source. Raises Problem.
 
     The form names the version that the person saw. If there is another one by now, nothing is
@@ -98,7 +105,7 @@ async def _offer(visit: Visit, name: str) -> list[str]:
     return done.warnings
 
 
-def _wanted(visit: Visit, name: str, known: Dataset | None) -> DatasetWanted:
+def _wanted(visit: PageContext, name: str, known: Dataset | None) -> DatasetBody:
     """Return what was typed, with the terms of the published dataset that stay. Raises Problem."""
     typed = visit.typed
     check_texts(typed.values())
@@ -122,7 +129,7 @@ def _wanted(visit: Visit, name: str, known: Dataset | None) -> DatasetWanted:
     if faults:
         raise faulty(faults)
     try:
-        return DatasetWanted.model_validate(
+        return DatasetBody.model_validate(
             {
                 "name": name,
                 "title": str(typed.get("title", "")).strip(),
@@ -155,7 +162,7 @@ def _fixed(known: Dataset | None) -> dict[str, Any]:
     return {"derived_from": origins, "carried": known.offer.carried}
 
 
-def _values(visit: Visit, name: str, draft: SourceProposal) -> dict[str, Any]:
+def _values(visit: PageContext, name: str, draft: SourceProposal) -> dict[str, Any]:
     """Return what the form shows: what was typed, else what is published, else the draft."""
     view, own = visit.service.node.view(), visit.service.author.department
     known = dataset(view, own, name)

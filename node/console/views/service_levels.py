@@ -12,7 +12,7 @@ from contracts.calendars import DAY_MS, working_days
 from contracts.consortium import parse_member
 from ledger import store_keys
 from node.console.i18n import N_
-from node.console.page_context import Shown, Visit, WebPage
+from node.console.page_context import PageContext, PageResponse, WebPage
 from node.http.pagination import snapshot_of
 from node.storage.leveldb import StateView
 from node.tasks.usage_stats import TallyReader
@@ -64,14 +64,14 @@ class DepartmentRow:
     got: int
 
 
-def tallies_of(visit: Visit) -> TallyReader:
+def tallies_of(visit: PageContext) -> TallyReader:
     """Return the tallies of the node."""
     tallies = visit.service.tallies
     assert tallies is not None, "a node with pages counts"
     return tallies
 
 
-def period_of(visit: Visit, view: StateView) -> Period:
+def period_of(visit: PageContext, view: StateView) -> Period:
     """Read the period from the address."""
     asked = visit.query.get("days", "")
     days = int(asked) if asked in map(str, PERIODS) else 7
@@ -119,7 +119,7 @@ def departments_of(view: StateView, uses: Sequence[GrantUse]) -> list[Department
     return found
 
 
-def _operation(visit: Visit) -> Shown:
+def _operation(visit: PageContext) -> PageResponse:
     tallies = tallies_of(visit)
     with snapshot_of(visit.service) as view:
         period = period_of(visit, view)

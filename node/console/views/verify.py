@@ -16,12 +16,12 @@ from audit.proofs.build import Unprovable
 from contracts.consortium import departments_in_force, member, node, nodes
 from contracts.vocabularies import terms_in_force
 from node.console.i18n import N_
-from node.console.page_context import EVERYBODY, Shown, Visit, WebPage
+from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage
 from node.http.pagination import snapshot_of
 from node.http.problems import Problem
 from node.http.routes.tlog import certified
 from node.runtime.prover import prover_of
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 STATIC = Path(__file__).parent / "static"
 
@@ -120,7 +120,7 @@ KINDS = {
 """Records of each kind in words, after "wrote this onto the ledger"."""
 
 
-def _page(visit: Visit) -> Shown:
+def _page(visit: PageContext) -> PageResponse:
     genesis = visit.service.node.genesis
     return visit.show(
         "verify.html",
@@ -132,7 +132,7 @@ def _page(visit: Visit) -> Shown:
     )
 
 
-def _copy(visit: Visit) -> Shown:
+def _copy(visit: PageContext) -> PageResponse:
     style, script = (STATIC / "style.css").read_text(encoding="utf-8"), _script()
     shown = visit.show(
         "verify-copy.html",
@@ -149,7 +149,7 @@ def _copy(visit: Visit) -> Shown:
         policy=f"default-src 'none'; script-src '{_digest(script)}'; style-src '{_digest(style)}'",
     )
     disposition = ("Content-Disposition", 'attachment; filename="verify.html"')
-    return Shown(shown.template, shown.values, headers=(disposition,))
+    return PageResponse(shown.template, shown.values, headers=(disposition,))
 
 
 @cache
@@ -174,14 +174,14 @@ def _digest(text: str) -> str:
     return f"sha256-{base64.b64encode(sha256(text.encode()).digest()).decode()}"
 
 
-def _terms(service: Service) -> list[str]:
+def _terms(service: Department) -> list[str]:
     """Return the purposes and legal bases in force."""
     with snapshot_of(service) as view:
         known = terms_in_force(view)
     return [*known.purposes, *known.legal_bases]
 
 
-def _titles(service: Service) -> dict[str, str]:
+def _titles(service: Department) -> dict[str, str]:
     """Return the titles of departments, also by the nodes that genesis does not name."""
     founding = service.node.genesis.genesis.departments
     titles = {each.department: each.title for each in founding}
@@ -198,7 +198,7 @@ def _titles(service: Service) -> dict[str, str]:
     return titles
 
 
-def _voters(service: Service) -> bytes:
+def _voters(service: Department) -> bytes:
     """Make the voter chain as of the newest certificate. Raises Problem."""
     certificate = certified(service)
     try:
@@ -208,12 +208,12 @@ def _voters(service: Service) -> bytes:
         raise Problem("not-found", f"{error}: {error.remedy}") from None
 
 
-def _genesis_file(visit: Visit) -> Shown:
-    return Shown(file=visit.service.node.genesis.to_json(), kind="application/json")
+def _genesis_file(visit: PageContext) -> PageResponse:
+    return PageResponse(file=visit.service.node.genesis.to_json(), kind="application/json")
 
 
-def _voters_file(visit: Visit) -> Shown:
-    return Shown(file=_voters(visit.service), kind="application/json")
+def _voters_file(visit: PageContext) -> PageResponse:
+    return PageResponse(file=_voters(visit.service), kind="application/json")
 
 
 PAGES = (

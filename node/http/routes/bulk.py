@@ -33,7 +33,7 @@ from node.http.media import BYTES_TYPE, taking
 from node.http.problems import Problem
 from node.http.routes.exchanges import check_scope
 from node.http.routing import StrictRoute
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 router = APIRouter(prefix="/bulk", tags=["exchanges"], route_class=StrictRoute)
 
@@ -140,7 +140,7 @@ async def bulk_acknowledgements(service: ServiceDep, token: App, request: Reques
 
 
 async def _take(
-    service: Service, bulk: Bulk, request: Request, parse: _Parse, token: Token
+    service: Department, bulk: Bulk, request: Request, parse: _Parse, token: Token
 ) -> BulkResult:
     cut = _lines if _form(request) == NDJSON else _messages
 
@@ -194,7 +194,7 @@ async def _take(
 
 
 def _in_scope(
-    service: Service, token: Token, entries: list[StreamEntry | RefusedInStream]
+    service: Department, token: Token, entries: list[StreamEntry | RefusedInStream]
 ) -> list[StreamEntry | RefusedInStream]:
     """Refuse the entries whose grants the token may not use. Returns all entries in their order."""
     if not token.datasets:
@@ -298,7 +298,7 @@ def _receipts(place: int, entries: Sequence[ReceiptEntry]) -> list[StreamEntry |
 
 
 def _acknowledgements(
-    service: Service, place: int, entries: Sequence[BulkEntry]
+    service: Department, place: int, entries: Sequence[BulkEntry]
 ) -> list[StreamEntry | RefusedInStream]:
     """Make acknowledgements. Blocks.
 

@@ -27,23 +27,23 @@ from node.http.parameters import check_departments
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
-    CalendarWanted,
+    CalendarBody,
+    DatasetBody,
     DatasetPage,
     DatasetView,
-    DatasetWanted,
     Decision,
+    DryRunResult,
     Name,
     OfferVerdict,
-    OfferWritten,
+    PublishResult,
     SourceProposal,
-    Verdict,
-    VocabularyWanted,
-    Written,
+    VocabularyBody,
+    WriteResult,
 )
 from node.http.submit import Options, WriteOptions, write
 from node.sources.base import SourceMisbehaved, SourceUnavailable
 from node.sources.schema_inference import proposed
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 router = APIRouter(tags=["catalogue"], route_class=StrictRoute)
 
@@ -63,9 +63,9 @@ def calendar(service: ServiceDep, _: Reader) -> dict[str, Any]:
 async def publish_calendar(
     service: ServiceDep,
     token: Steward,
-    wanted: CalendarWanted,
+    wanted: CalendarBody,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Publish a calendar that the consortium may adopt by a proposal."""
     document = Calendar(
         title=wanted.title,
@@ -81,9 +81,9 @@ async def publish_calendar(
 async def publish_vocabulary(
     service: ServiceDep,
     token: Steward,
-    wanted: VocabularyWanted,
+    wanted: VocabularyBody,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Publish a vocabulary that the consortium may adopt by a proposal."""
     purposes, legal_bases = (
         tuple(Term(term.name, term.broader, term.meaning) for term in terms)
@@ -95,7 +95,7 @@ async def publish_vocabulary(
 
 async def _put_forward(
     service: ServiceDep, token: Token, options: WriteOptions, kind: DocumentKind, document: Format
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     body = DocumentPublish(kind)
     return await write(
         service, token, options, kind="document.publish", body=body, document=encode(document)
@@ -184,9 +184,9 @@ async def propose_dataset(service: ServiceDep, _: Steward, name: NamePath) -> So
 async def publish_dataset(
     service: ServiceDep,
     token: Steward,
-    offer: DatasetWanted,
+    offer: DatasetBody,
     options: Options,
-) -> OfferWritten | OfferVerdict:
+) -> PublishResult | OfferVerdict:
     """Publish a new dataset of this department. `warnings` names fields that its source cannot
     feed."""
     return await _offer(service, token, options, "dataset.publish", offer)
@@ -197,9 +197,9 @@ async def change_dataset(
     service: ServiceDep,
     token: Steward,
     name: NamePath,
-    offer: DatasetWanted,
+    offer: DatasetBody,
     options: Options,
-) -> OfferWritten | OfferVerdict:
+) -> PublishResult | OfferVerdict:
     """Change a dataset of this department. Fields may be added, but not removed."""
     if offer.name != name:
         raise Problem("invalid-request", f"the body names {offer.name}, the address {name}")
@@ -213,13 +213,13 @@ async def withdraw_dataset(
     name: NamePath,
     decision: Decision,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Withdraw a dataset of this department for good."""
     body = catalogue.DatasetWithdraw(name, decision.reason)
     return await write(service, token, options, kind="dataset.withdraw", body=body)
 
 
-async def _warnings(service: Service, offer: DatasetWanted) -> list[str]:
+async def _warnings(service: Department, offer: DatasetBody) -> list[str]:
     """Return the fields that the source cannot deliver as described, judged by a sample.
 
     Returns none if this node has no source for the dataset, or if it is down: an alarm says so.
@@ -237,8 +237,8 @@ async def _warnings(service: Service, offer: DatasetWanted) -> list[str]:
 
 
 async def _offer(
-    service: ServiceDep, token: Token, options: WriteOptions, kind: str, offer: DatasetWanted
-) -> OfferWritten | OfferVerdict:
+    service: ServiceDep, token: Token, options: WriteOptions, kind: str, offer: DatasetBody
+) -> PublishResult | OfferVerdict:
     described = catalogue.Description(
         title=offer.title,
         description=offer.description,
@@ -257,5 +257,5 @@ async def _offer(
         carried=offer.carried,
     )
     done = await write(service, token, options, kind=kind, body=body, document=encode(described))
-    answer = OfferVerdict if isinstance(done, Verdict) else OfferWritten
+    answer = OfferVerdict if isinstance(done, DryRunResult) else PublishResult
     return answer(**done.model_dump(), warnings=await _warnings(service, offer))

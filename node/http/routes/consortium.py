@@ -28,7 +28,7 @@ from node.http.pagination import Consistent, CursorQuery, LimitQuery, page, snap
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas import consortium as models
-from node.http.schemas.sharing import Decision, Verdict, Written
+from node.http.schemas.sharing import Decision, DryRunResult, WriteResult
 from node.http.submit import Options, write
 from node.storage.leveldb import StateView
 
@@ -120,9 +120,9 @@ def show_proposal(service: ServiceDep, _: Reader, proposal_id: ProposalPath) -> 
 async def propose(
     service: ServiceDep,
     token: Delegate,
-    wanted: models.ProposalWanted,
+    wanted: models.ProposalBody,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Make a proposal and approve it. The record id in the answer is the proposal's id."""
     body = governance.Propose(action_of(wanted.action), wanted.reason)
     return await write(service, token, options, kind="consortium.propose", body=body)
@@ -133,9 +133,9 @@ async def cast_ballot(
     service: ServiceDep,
     token: Delegate,
     proposal_id: ProposalPath,
-    wanted: models.BallotWanted,
+    wanted: models.VoteBody,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Cast or change this department's ballot. The ballot that decides a proposal executes it."""
     body = governance.Ballot(bytes.fromhex(proposal_id), wanted.approves)
     return await write(service, token, options, kind="consortium.ballot", body=body)
@@ -147,7 +147,7 @@ async def withdraw_proposal(
     token: Delegate,
     proposal_id: ProposalPath,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Withdraw this department's proposal. The request has no body."""
     body = governance.Withdraw(bytes.fromhex(proposal_id))
     return await write(service, token, options, kind="consortium.withdraw", body=body)
@@ -157,9 +157,9 @@ async def withdraw_proposal(
 async def add_key(
     service: ServiceDep,
     token: Delegate,
-    wanted: models.AddedKeyWanted,
+    wanted: models.AddKeyBody,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Add a record key of this department. Its present keys stay valid, except an earlier host's.
 
     `host` names the department whose node has the key and serves this one from now on.
@@ -173,9 +173,9 @@ async def add_key(
 async def recover_key(
     service: ServiceDep,
     token: Delegate,
-    wanted: models.KeyRecoveryWanted,
+    wanted: models.KeyRecoveryBody,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Replace all record keys of any department, signed by that department's recovery key."""
     body = keys.KeyRecover(
         wanted.department,
@@ -194,7 +194,7 @@ async def revoke_key(
     key: KeyPath,
     decision: Decision,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Revoke a record key of this department, but not the one with which this node signs."""
     if bytes.fromhex(key) == service.author.identity.record_key:
         raise Problem("own-key", f"{key[:16]}…")

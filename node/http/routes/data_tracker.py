@@ -16,7 +16,7 @@ from node.http.authorization import Portal, ServiceDep
 from node.http.problems import Problem
 from node.http.routes import my_data
 from node.http.routing import StrictRoute
-from node.http.schemas.my_data import ENTRIES_MAX, UsesWanted
+from node.http.schemas.my_data import ENTRIES_MAX, AccessLogRequest
 
 router = APIRouter(prefix="/v2", tags=["people"], route_class=StrictRoute)
 
@@ -68,7 +68,7 @@ async def find_usage(
         raise Problem("sign-in-refused", detail, code="sign-in-refused")
     since_ms = 0 if start is None else max(0, int(start.timestamp() * 1_000))
     until_ms = None if end is None else max(0, int(end.timestamp() * 1_000))
-    wanted = UsesWanted(sign_in=sign_in, since_ms=since_ms, until_ms=until_ms)
+    wanted = AccessLogRequest(sign_in=sign_in, since_ms=since_ms, until_ms=until_ms)
     found = await my_data.uses(service, token, wanted)
     return TrackedUses(
         totalUsages=len(found.uses),

@@ -22,7 +22,7 @@ from node.http.authorization import ServiceDep
 from node.http.media import answering
 from node.http.pagination import offered, snapshot_of
 from node.http.problems import Problem
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 router = APIRouter(tags=["catalogue"])
 
@@ -42,14 +42,14 @@ _HOST = re.compile(r"[A-Za-z0-9.\[\]:-]{1,255}")
 """A short one: it stands in the answer many times."""
 
 
-class Harvests:
+class DcatCache:
     """Makes the answers one at a time, and keeps them."""
 
     def __init__(self) -> None:
         self._kept: dict[tuple[str, bool], tuple[float, bytes]] = {}
         self._making = asyncio.Lock()
 
-    async def answer(self, service: Service, form: str, *, everything: bool) -> bytes:
+    async def answer(self, service: Department, form: str, *, everything: bool) -> bytes:
         """Return the catalogue as it was within the last `KEPT_S` seconds, with the address `HERE`.
 
         All readers share it. form: a key of `FORMATS`. everything: also what is not public.
@@ -95,7 +95,7 @@ async def harvest(
     wants_turtle = TURTLE in request.headers.get("accept", "")
     form = format or ("turtle" if wants_turtle else "json-ld")
     everything = hasattr(request.state, "token")
-    harvests: Harvests = request.app.state.harvests
+    harvests: DcatCache = request.app.state.harvests
     base = f"{request.url.scheme}://{host}".encode()
     data = await harvests.answer(service, form, everything=everything)
     size = len(data) + data.count(HERE) * (len(base) - len(HERE))
@@ -103,7 +103,7 @@ async def harvest(
     return StreamingResponse(parts_of(data, base), media_type=FORMATS[form], headers=headers)
 
 
-def _written(service: Service, form: str, everything: bool) -> bytes:
+def _written(service: Department, form: str, everything: bool) -> bytes:
     """Write the catalogue. Blocks."""
     from node.http.dcat import Offered, describe
 

@@ -11,7 +11,13 @@ from node.http.authorization import GrantPath, Reader, ServiceDep, Steward
 from node.http.pagination import Consistent, CursorQuery, LimitQuery, grant_view, page, snapshot_of
 from node.http.routes.grants import requested
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import EmergencyVerdict, EmergencyWanted, GrantPage, Verdict, Written
+from node.http.schemas.sharing import (
+    DryRunResult,
+    EmergencyBody,
+    EmergencyVerdict,
+    GrantPage,
+    WriteResult,
+)
 from node.http.submit import Options, write
 
 router = APIRouter(prefix="/emergencies", tags=["emergencies"], route_class=StrictRoute)
@@ -21,9 +27,9 @@ router = APIRouter(prefix="/emergencies", tags=["emergencies"], route_class=Stri
 async def declare_emergency(
     service: ServiceDep,
     token: Steward,
-    wanted: EmergencyWanted,
+    wanted: EmergencyBody,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Declare an emergency as the consumer. The record id in the answer is the grant's id."""
 
     def body(first: contract.EmergencyStart | None) -> contract.EmergencyStart:
@@ -57,7 +63,7 @@ async def confirm_emergency(
     token: Steward,
     grant_id: GrantPath,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Confirm an emergency as the provider or a co-approver. This makes the grant active."""
     body = contract.EmergencyConfirm(bytes.fromhex(grant_id))
     return await write(service, token, options, kind="emergency.confirm", body=body)
@@ -70,7 +76,7 @@ async def review_emergency(
     grant_id: GrantPath,
     verdict: EmergencyVerdict,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Judge an emergency as the provider or a co-approver. The grant ends if it was unjustified.
 
     Once the review is overdue, any other department may judge it. Then the grant ends.

@@ -32,7 +32,7 @@ from node.http.problems import Problem, blocks_missing
 from node.http.routing import StrictRoute
 from node.replica.ports import StoreReader
 from node.runtime.node import Node
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 router = APIRouter(tags=["events"], route_class=StrictRoute)
 
@@ -66,10 +66,10 @@ class EventStep:
     then: Position
 
 
-class Steps:
+class EventFeed:
     """A reader of the certified ledger for all event streams of a node."""
 
-    def __init__(self, service: Service) -> None:
+    def __init__(self, service: Department) -> None:
         self._service = service
         self._one_at_a_time = anyio.CapacityLimiter(1)
         self._known: LRUCache[tuple[Position, str | None], asyncio.Task[EventStep]] = LRUCache(
@@ -128,7 +128,7 @@ async def events(
 
 
 async def _stream(
-    service: Service, token: Token, steps: Steps, position: Position, kind: str | None
+    service: Department, token: Token, steps: EventFeed, position: Position, kind: str | None
 ) -> AsyncIterator[str]:
     """Yield events and heartbeats until the token no longer counts or the node stops."""
     node = service.node

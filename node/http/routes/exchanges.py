@@ -14,29 +14,29 @@ from contracts.refusals import REFUSALS
 from ledger.records import parse_leaf
 from ledger.store_keys import find_record, read_leaf
 from node.credentials.tokens import Token
-from node.exchange.consumer import Received, Wanted, query_bytes
+from node.exchange.consumer import DataRequest, DataResponse, query_bytes
 from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused
-from node.exchange.idempotency import OtherContent
+from node.exchange.idempotency import IdempotencyConflict
 from node.exchange.response_builder import query_of, unnamed
 from node.exchange.spool import Discarded
-from node.exchange.vault import NoData, Requested
+from node.exchange.vault import ConsumerEntry, NoData
 from node.http.authorization import App, Asker, Auditor, ServiceDep, whole_id
 from node.http.pagination import PAGE_ROWS_MAX, LimitQuery, snapshot_of
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
-    AskedExchange,
     AskedPage,
+    DryRunResult,
     ExchangeFailure,
+    ExchangeRequestBody,
     ExchangeResult,
-    ExchangeWanted,
+    ExchangeSummary,
     Hex32,
-    Verdict,
 )
 from node.http.submit import DryRunQuery, ReasonQuery, record_look
 from node.storage.leveldb import StateView
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 router = APIRouter(prefix="/exchanges", tags=["exchanges"], route_class=StrictRoute)
 
@@ -67,11 +67,11 @@ def check_scope(token: Token, dataset: str) -> None:
 async def exchange(
     service: ServiceDep,
     token: App,
-    wanted: ExchangeWanted,
+    wanted: ExchangeRequestBody,
     dry_run: DryRunQuery = False,
     timeout_ms: TimeoutQuery = None,
     idempotency_key: ExchangeKey = None,
-) -> ExchangeResult | Verdict:
+) -> ExchangeResult | DryRunResult:
     """Get data under a grant, checked by this node against its certified receipt."""
     if len(wanted.grant_id) < 64:
         wanted.grant_id = whole_id(service, wanted.grant_id, what="grant")
@@ -83,10 +83,10 @@ async def exchange(
         try:
             return _verdict(service, wanted)
         except QueryRefused as error:
-            return Verdict(
+            return DryRunResult(
                 allowed=False, code="query-refused", detail=str(error), remedy=error.remedy
             )
-    asked = Wanted(
+    asked = DataRequest(
         grant_id=known.grant_id,
         purpose=wanted.purpose,
         case=wanted.case,
@@ -101,7 +101,7 @@ async def exchange(
             received = await service.consumer.exchange(asked, timeout_s=timeout_s)
         else:
             received = await service.retries.exchange(asked, idempotency_key, timeout_s=timeout_s)
-    except OtherContent:
+    except IdempotencyConflict:
         raise Problem("key-reused", f"{idempotency_key} stands for another exchange") from None
     except ExchangeRefused as error:
         raise _problem(error) from None
@@ -110,7 +110,7 @@ async def exchange(
     return page
 
 
-def _check_token(service: Service, token: Token, received: Received) -> None:
+def _check_token(service: Department, token: Token, received: DataResponse) -> None:
     """Drop the rows and raise Problem if the token has ended since its request came."""
     if not service.tokens.still_count(token, service.node.clock.now_ms()):
         service.consumer.drop(received.exchange_id)
@@ -151,7 +151,7 @@ async def find_exchanges(
 
 
 def requested(
-    service: Service,
+    service: Department,
     token: Token,
     case: str | None,
     actor: str | None,
@@ -169,7 +169,7 @@ def requested(
     else:
         assert actor is not None, "the route wants one of them"
         requests = service.vault.requested("actor", actor, after=after)
-    items: list[AskedExchange] = []
+    items: list[ExchangeSummary] = []
     last = after
     with snapshot_of(service) as view:
         for looked_at, (exchange_id, entry) in enumerate(requests):
@@ -185,18 +185,18 @@ def requested(
     return AskedPage(items=items, next=None)
 
 
-def _may_see(token: Token, entry: Requested) -> bool:
+def _may_see(token: Token, entry: ConsumerEntry) -> bool:
     """Return whether the token's role allows it to see an exchange: an app sees only its own."""
     return token.role != "app" or entry.app == token.name
 
 
-def _asked(view: StateView, exchange_id: bytes, entry: Requested) -> AskedExchange:
+def _asked(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> ExchangeSummary:
     receipt, failed = entry.receipt_record, entry.failed
     place = None if receipt is None else find_record(view.reader.get, receipt)
     known = grant(view, entry.grant_id)
     assert known is not None, "what was asked for has its grant"
     leaf = None if place is None else read_leaf(view.reader.get, place.leaf_index)
-    return AskedExchange(
+    return ExchangeSummary(
         exchange_id=exchange_id.hex(),
         grant_id=entry.grant_id.hex(),
         dataset=f"{known.request.provider}/{known.request.dataset}",
@@ -233,7 +233,7 @@ async def show_exchange(
     token: Asker,
     exchange_id: Annotated[Hex32, Path()],
     reason: ReasonQuery = "",
-) -> AskedExchange:
+) -> ExchangeSummary:
     """Get one exchange that this node requested, with the blindings that open its receipt.
 
     An app sees only its own exchanges. A look at another's leaves a certified record on the ledger
@@ -246,15 +246,15 @@ async def show_exchange(
     return shown
 
 
-def _secret(shown: AskedExchange) -> tuple[object, ...]:
+def _secret(shown: ExchangeSummary) -> tuple[object, ...]:
     """Return what the reason of a look at an exchange must not repeat."""
     return shown.case, shown.actor, shown.query.get("where")
 
 
-def _one(service: Service, token: Token, exchange_id: str) -> tuple[AskedExchange, bool]:
+def _one(service: Department, token: Token, exchange_id: str) -> tuple[ExchangeSummary, bool]:
     """Return an exchange, and whether this token asked for it. Raises Problem."""
     entry = service.vault.get(bytes.fromhex(exchange_id))
-    if not isinstance(entry, Requested) or not _may_see(token, entry):
+    if not isinstance(entry, ConsumerEntry) or not _may_see(token, entry):
         raise Problem("not-found", f"no exchange {exchange_id} that {token.name} may see")
     with snapshot_of(service) as view:
         shown = _asked(view, bytes.fromhex(exchange_id), entry)
@@ -296,7 +296,7 @@ async def more_rows(
     return page
 
 
-async def _first_page(service: ServiceDep, received: Received, app: str) -> ExchangeResult:
+async def _first_page(service: ServiceDep, received: DataResponse, app: str) -> ExchangeResult:
     """Return the first chunks of a result, and keep it if it has more.
 
     Small results are not kept, so that many of them cannot displace another app's rows.
@@ -312,14 +312,14 @@ async def _first_page(service: ServiceDep, received: Received, app: str) -> Exch
     return page
 
 
-async def _page(received: Received, start: int) -> ExchangeResult:
+async def _page(received: DataResponse, start: int) -> ExchangeResult:
     """Return the next chunks of a result. Raises Discarded."""
     if received.result.is_small:
         return _read(received, start)
     return await asyncio.to_thread(_read, received, start)
 
 
-def _read(received: Received, start: int) -> ExchangeResult:
+def _read(received: DataResponse, start: int) -> ExchangeResult:
     """Return chunks of a result. Blocks unless it is small."""
     stop = min(start + PAGE_CHUNKS, received.chunks)
     answers = [received.answer(number) for number in range(start, stop)]
@@ -345,7 +345,7 @@ def _problem(error: ExchangeRefused) -> Problem:
     return Problem("exchange-failed", error.detail, code=error.code)
 
 
-def _verdict(service: ServiceDep, wanted: ExchangeWanted) -> Verdict:
+def _verdict(service: ServiceDep, wanted: ExchangeRequestBody) -> DryRunResult:
     """Predict the provider's decision from this node's copy of the ledger and the query.
 
     Raises QueryRefused.
@@ -374,6 +374,6 @@ def _verdict(service: ServiceDep, wanted: ExchangeWanted) -> Verdict:
     if refusal is None and offered is not None:
         refusal = unnamed(query_of(asked, known, offered), known, offered)
     if refusal is None:
-        return Verdict(allowed=True)
+        return DryRunResult(allowed=True)
     remedy = REFUSALS[refusal.code].remedy
-    return Verdict(allowed=False, code=refusal.code, detail=refusal.detail, remedy=remedy)
+    return DryRunResult(allowed=False, code=refusal.code, detail=refusal.detail, remedy=remedy)

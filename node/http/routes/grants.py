@@ -30,16 +30,16 @@ from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
     Decision,
+    DryRunResult,
     GrantLimits,
     GrantPage,
     GrantPart,
+    GrantRequestBody,
     GrantView,
-    GrantWanted,
     Name,
     NewDeferral,
     RecordPage,
-    Verdict,
-    Written,
+    WriteResult,
 )
 from node.http.submit import Options, write
 
@@ -63,9 +63,9 @@ _PREFIX = store_keys.STATE_VALUE + b"grant/"
 async def request_grant(
     service: ServiceDep,
     token: Steward,
-    wanted: GrantWanted,
+    wanted: GrantRequestBody,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Request a grant from a provider. The record id in the answer is the grant's id."""
     body = partial(requested, service, wanted)
     return await write(service, token, options, kind="grant.request", body=body)
@@ -175,9 +175,9 @@ async def amend_grant(
     service: ServiceDep,
     token: Steward,
     grant_id: GrantPath,
-    wanted: GrantWanted,
+    wanted: GrantRequestBody,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Request another version of a grant as its consumer, to change or renew it.
 
     It begins when it is approved, so `valid_from_ms` may not be later than now.
@@ -205,7 +205,7 @@ async def accept_grant(
     grant_id: GrantPath,
     options: Options,
     version: VersionQuery = None,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Take a waiting version into review, as the provider."""
 
     def body(first: contract.GrantAccept | None) -> contract.GrantAccept:
@@ -223,7 +223,7 @@ async def approve_grant(
     options: Options,
     part: GrantPart | None = None,
     version: VersionQuery = None,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Approve a waiting version, as the provider or a co-approver. With a body: a part of it.
 
     The grant then allows what every decider has approved. `GET /v1/grants/{grant_id}` shows in
@@ -244,7 +244,7 @@ async def approve_grant(
 @router.post("/{grant_id}/defer")
 async def defer_grant(
     service: ServiceDep, token: Steward, grant_id: GrantPath, wanted: NewDeferral, options: Options
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Move the end of a grant's deferral, as the provider or a co-approver."""
     body = contract.GrantDefer(bytes.fromhex(grant_id), wanted.until_ms, wanted.reason)
     return await write(service, token, options, kind="grant.defer", body=body)
@@ -260,7 +260,7 @@ def _reply(word: str, words: str) -> None:
         decision: Decision,
         options: Options,
         version: VersionQuery = None,
-    ) -> Written | Verdict:
+    ) -> WriteResult | DryRunResult:
         def body(first: contract.GrantReply | None) -> contract.GrantReply:
             named = version or _waiting(service, grant_id, first)
             return contract.GrantReply(bytes.fromhex(grant_id), decision.reason, named)
@@ -279,7 +279,7 @@ def _decide(word: str, words: str) -> None:
         grant_id: GrantPath,
         decision: Decision,
         options: Options,
-    ) -> Written | Verdict:
+    ) -> WriteResult | DryRunResult:
         body = contract.GrantDecision(bytes.fromhex(grant_id), decision.reason)
         return await write(service, token, options, kind=f"grant.{word}", body=body)
 
@@ -299,7 +299,7 @@ _decide("withdraw", "Give a grant back, as the consumer.")
 
 
 def requested(
-    service: ServiceDep, wanted: GrantWanted, first: contract.GrantRequest | None
+    service: ServiceDep, wanted: GrantRequestBody, first: contract.GrantRequest | None
 ) -> contract.GrantRequest:
     """Convert a request to the contract's form. Raises Problem if a term is not in the vocabulary.
 
@@ -351,7 +351,7 @@ def _limits(given: GrantLimits) -> Limits:
     )
 
 
-def part_of(request: contract.GrantRequest, given: GrantPart) -> contract.Part:
+def part_of(request: contract.GrantRequest, given: GrantPart) -> contract.PartialApproval:
     """Convert a part to the contract's form. Everything that is left out stays as requested."""
     limits = request.limits
     if given.limits is not None:
@@ -359,7 +359,7 @@ def part_of(request: contract.GrantRequest, given: GrantPart) -> contract.Part:
         chosen = {name: getattr(wanted, name) for name in given.limits.model_fields_set}
         limits = msgspec.structs.replace(limits, **chosen)
     until_ms = request.valid_until_ms if given.valid_until_ms is None else given.valid_until_ms
-    return contract.Part(
+    return contract.PartialApproval(
         fields=request.fields if given.fields is None else tuple(sorted(given.fields)),
         valid_until_ms=until_ms,
         limits=limits,

@@ -18,7 +18,7 @@ from node.http.metrics import exposition
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import NodeStatus, Readiness
-from node.tasks.department import Service
+from node.tasks.department import Department
 from node.tasks.health_checks import is_healthy
 
 router = APIRouter(tags=["operations"], route_class=StrictRoute)
@@ -105,7 +105,7 @@ def _match_index(progress: PeerProgress | None) -> int | None:
     return None if progress is None else progress.match
 
 
-def _waits_for(service: Service) -> str | None:
+def _waits_for(service: Department) -> str | None:
     """Describe why apps should use another node now, and the remedy, or return None."""
     if service.node.in_maintenance:
         return "this node is in maintenance. `concordat-node maintenance off` ends that"
@@ -113,6 +113,6 @@ def _waits_for(service: Service) -> str | None:
     return None if obstacle is None else f"{obstacle.text}. {obstacle.remedy}"
 
 
-def _department(service: Service, node_id: NodeId) -> str:
+def _department(service: Department, node_id: NodeId) -> str:
     known = consortium.node(service.node.executed_view(), node_id)
     return "" if known is None else known.department

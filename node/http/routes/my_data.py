@@ -26,7 +26,7 @@ from ledger.errors import LedgerError
 from ledger.state_tree import StateProof
 from ledger.store_keys import read_number
 from node.credentials.tokens import Token
-from node.exchange.consumer import Received, Wanted
+from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused
 from node.http.authorization import Portal, ServiceDep
@@ -36,6 +36,7 @@ from node.http.routes.proofs import newest_certified
 from node.http.routing import StrictRoute
 from node.http.schemas.my_data import (
     ENTRIES_MAX,
+    AccessLogRequest,
     IndexView,
     ListedUseView,
     ListView,
@@ -45,7 +46,6 @@ from node.http.schemas.my_data import (
     PersonsUsesView,
     PersonView,
     ReceiptView,
-    UsesWanted,
 )
 from node.peers.rpc import RpcError
 from node.privacy.access_log import (
@@ -54,15 +54,15 @@ from node.privacy.access_log import (
     TOLD,
     TOLD_ANSWER,
     TOLD_MAX,
-    Told,
-    ToldWanted,
+    UseDetails,
+    UseDetailsRequest,
 )
-from node.privacy.id_token import SignedIn, SignInRefused, signed_in
+from node.privacy.id_token import SignInRefused, VerifiedSubject, signed_in
 from node.privacy.inquiries import ask_nodes
 from node.privacy.portal_grants import newest_access
 from node.runtime.prover import CertifiedSnapshot, NotCertified, prover_of
 from node.storage.leveldb import StateView
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 router = APIRouter(prefix="/people", tags=["people"], route_class=StrictRoute)
 
@@ -84,7 +84,7 @@ READ_MAX = 5_000
 
 
 @router.post("/uses")
-async def uses(service: ServiceDep, token: Portal, wanted: UsesWanted) -> PersonsUsesView:
+async def uses(service: ServiceDep, token: Portal, wanted: AccessLogRequest) -> PersonsUsesView:
     """Get all uses of a person's data, with proofs that none is missing. She has to sign in first.
 
     Each department checks her sign-in itself, and writes a receipt of this look. The list ends with
@@ -114,7 +114,7 @@ async def uses(service: ServiceDep, token: Portal, wanted: UsesWanted) -> Person
     )
 
 
-def person_of(service: Service, sign_in: str) -> SignedIn:
+def person_of(service: Department, sign_in: str) -> VerifiedSubject:
     """Return the person of an ID token for this department's portal. Raises Problem."""
     now_ms, own = service.node.clock.now_ms(), service.author.department
     try:
@@ -123,7 +123,7 @@ def person_of(service: Service, sign_in: str) -> SignedIn:
         raise Problem("sign-in-refused", error.detail, code=error.code) from None
 
 
-def _count(service: Service, person: SignedIn) -> None:
+def _count(service: Department, person: VerifiedSubject) -> None:
     """Count a person's look. Raises Problem if she has looked too often."""
     wait_ms = service.provider.showing.looks.take(person.by, service.node.clock.now_ms())
     if wait_ms:
@@ -131,7 +131,7 @@ def _count(service: Service, person: SignedIn) -> None:
         raise Problem("looked-too-often", detail, retry_after_ms=wait_ms)
 
 
-def _providers(service: Service) -> list[str]:
+def _providers(service: Department) -> list[str]:
     """Return all departments that have, or had, data about people. Blocks."""
     prefix = store_keys.state_key(b"dataset/")
     with snapshot_of(service) as view:
@@ -151,7 +151,7 @@ class _Office:
     shown: ShownUses | None = None
     missing: MissingView | None = None
 
-    def view(self, service: Service) -> OfficeView:
+    def view(self, service: Department) -> OfficeView:
         state, shown = service.node.view(), self.shown
         known = None if shown is None else index_of(state, self.department, shown.until_ms)
         index = None
@@ -201,7 +201,7 @@ def _title(view: StateView, department: str) -> str:
 
 
 async def _ask(
-    service: Service, token: Token, sign_in: str, person: SignedIn, provider: str
+    service: Department, token: Token, sign_in: str, person: VerifiedSubject, provider: str
 ) -> _Office:
     """Ask one department, by an exchange under the portal's grant."""
     view, own = service.node.view(), service.author.department
@@ -218,7 +218,7 @@ async def _ask(
         return _missing(provider, "department-retired", f"{provider} has left the consortium")
     if access is None:
         return _missing(provider, "grant-not-active", f"{provider} has not opened it to {own} yet")
-    wanted = Wanted(
+    wanted = DataRequest(
         grant_id=access.grant_id,
         purpose=access.request.purpose,
         case="",
@@ -262,7 +262,7 @@ def _late(detail: str) -> MissingView:
     return MissingView(code="index-late", detail=detail, remedy=remedy)
 
 
-def _text(received: Received) -> str:
+def _text(received: DataResponse) -> str:
     """Join the parts of a department's answer. Blocks. Raises ValueError if it is too long."""
     size_bytes = received.result.size_bytes
     if size_bytes > ANSWER_BYTES_MAX:
@@ -274,7 +274,7 @@ def _text(received: Received) -> str:
     return "".join(parts)
 
 
-def _checked(service: Service, provider: str, person: SignedIn, text: str) -> ShownUses:
+def _checked(service: Department, provider: str, person: VerifiedSubject, text: str) -> ShownUses:
     """Return a department's answer, if it is complete by the ledger. Raises LedgerError."""
     shown = SHOWN.decode(base64.b64decode(text))
     view = service.node.view()
@@ -308,7 +308,7 @@ class _Found:
     more: bool = False
 
 
-def _entries(service: Service, offices: Sequence[_Office], wanted: UsesWanted) -> _Found:
+def _entries(service: Department, offices: Sequence[_Office], wanted: AccessLogRequest) -> _Found:
     """Make the entries of a time, the newest first. Blocks."""
     found = _Found()
     days: dict[tuple[object, ...], ListedUseView] = {}
@@ -400,7 +400,7 @@ def _entry(
     )
 
 
-async def _tell(service: Service, sign_in: str, entries: Sequence[ListedUseView]) -> None:
+async def _tell(service: Department, sign_in: str, entries: Sequence[ListedUseView]) -> None:
     """Add what the consumers know of single uses: case, who acted, and the outcome.
 
     entries: of exchanges whose query named the person. The question names her, too. So about any
@@ -424,11 +424,11 @@ async def _tell(service: Service, sign_in: str, entries: Sequence[ListedUseView]
 
 
 async def _told(
-    service: Service, sign_in: str, consumer: str, wanted: Sequence[bytes]
-) -> dict[bytes, Told]:
+    service: Department, sign_in: str, consumer: str, wanted: Sequence[bytes]
+) -> dict[bytes, UseDetails]:
     """Ask a consumer about exchanges. Returns those that one of its nodes knows."""
-    body = encode(ToldWanted(service.author.department, sign_in, tuple(wanted)))
-    found: dict[bytes, Told] = {}
+    body = encode(UseDetailsRequest(service.author.department, sign_in, tuple(wanted)))
+    found: dict[bytes, UseDetails] = {}
     with suppress(RpcError):  # then the entries lack what only the consumer knows
         for answer in await ask_nodes(service.node, consumer, TOLD, body):
             with suppress(LedgerError):
@@ -437,7 +437,7 @@ async def _told(
     return found
 
 
-async def _proof(service: Service, offices: Sequence[_Office]) -> str | None:
+async def _proof(service: Department, offices: Sequence[_Office]) -> str | None:
     """Prove the roots of the indexes. Returns None if that is not possible in time."""
     until_ms = {each.department: each.shown.until_ms for each in offices if each.shown is not None}
     certified = CertifiedSnapshot(service.node)

@@ -18,7 +18,7 @@ from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ShortId
 from node.http.submit import ReasonQuery, record_look
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
@@ -58,7 +58,7 @@ async def shown_openings(
 
 
 async def _while_it_counts(
-    service: Service, token: Token, parts: Iterator[bytes]
+    service: Department, token: Token, parts: Iterator[bytes]
 ) -> AsyncIterator[bytes]:
     """Yield the parts of an answer. Raises Problem if the token ends before, so that nobody takes
     the answer for complete."""
@@ -68,7 +68,7 @@ async def _while_it_counts(
         yield part
 
 
-def _lines(service: Service, grant_id: bytes | None, *, queries: bool) -> Iterator[bytes]:
+def _lines(service: Department, grant_id: bytes | None, *, queries: bool) -> Iterator[bytes]:
     """Yield parts of the answer, also empty ones, so that other requests get the thread."""
     with snapshot_of(service) as view:
         part = bytearray()

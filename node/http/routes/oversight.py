@@ -14,25 +14,25 @@ from contracts.inquiries import GivenAnswer, QuestionAnswer, QuestionAsk, Questi
 from contracts.state import held_list, questions_list
 from ledger import store_keys
 from ledger.store_keys import place_of
-from node.errors import NotCounted
+from node.errors import StatsNotReady
 from node.http.authorization import Auditor, Reader, ServiceDep, Steward, whole_id
 from node.http.pagination import Consistent, CursorQuery, LimitQuery, page, snapshot_of
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
     Decision,
+    DryRunResult,
     Hex32,
     Model,
     Name,
     Reason,
     ShortId,
-    Verdict,
-    Written,
+    WriteResult,
 )
 from node.http.submit import Options, write
 from node.privacy.inquiries import TOPIC, commitment_in
 from node.storage.leveldb import StateView
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
@@ -66,7 +66,7 @@ class AlertView(BaseModel):
     fields: list[str]
 
 
-class QuestionWanted(Model):
+class InquiryBody(Model):
     """A question to a department. topic: what stood out, as `GET /v1/alerts` names it, or another
     word. grant_id: null if it is about all that stood out. since_ms: when it began. reason: the
     question; every member can read it, so it names no person."""
@@ -139,8 +139,8 @@ def list_questions(
 
 @router.post("/questions", status_code=201)
 async def ask_question(
-    service: ServiceDep, token: Auditor, wanted: QuestionWanted, options: Options
-) -> Written | Verdict:
+    service: ServiceDep, token: Auditor, wanted: InquiryBody, options: Options
+) -> WriteResult | DryRunResult:
     """Ask a department for an explanation. The record id in the answer is the question's id."""
     grant_id = None if wanted.grant_id is None else bytes.fromhex(wanted.grant_id)
     if wanted.topic == TOPIC and commitment_in(wanted.reason) is None:
@@ -161,7 +161,7 @@ async def answer_question(
     question_id: Annotated[str, Depends(_question_id)],
     answer: Decision,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Answer a question to this department. Answers to persons are sent in the console alone."""
     known = question(service.node.view(), bytes.fromhex(question_id))
     is_persons = known is not None and known.asked.topic == TOPIC
@@ -172,22 +172,22 @@ async def answer_question(
     return await write(service, token, options, kind="question.answer", body=body)
 
 
-def find_alerts(service: Service, view: StateView) -> list[Alert]:
-    """Return what stood out in the last days, the newest first. Blocks. Raises NotCounted.
+def find_alerts(service: Department, view: StateView) -> list[Alert]:
+    """Return what stood out in the last days, the newest first. Blocks. Raises StatsNotReady.
 
     In a large city this takes seconds. Then it is found anew only from time to time.
     """
     return service.shared.alerts.get(lambda: _found(service, view))
 
 
-def _found(service: Service, view: StateView) -> list[Alert]:
+def _found(service: Department, view: StateView) -> list[Alert]:
     """Find the alerts.
 
     Fields that are new are known of this department's data alone: the ledger does not name them.
     """
     own = service.author.department
     if service.tallies is None:
-        raise NotCounted("this node does not count who reads data")
+        raise StatsNotReady("this node does not count who reads data")
     now_ms = service.node.ledger_clock.now_ms()
     days = working_days(view)
     today = days.day_of(now_ms)
@@ -211,7 +211,7 @@ def _known(view: StateView, question_id: bytes) -> QuestionState:
 
 
 def _new_fields(
-    service: Service, view: StateView, line: GrantNames, since_ms: int
+    service: Department, view: StateView, line: GrantNames, since_ms: int
 ) -> tuple[NewField, ...]:
     """Return the fields of a grant, if any of them was asked for first since a moment."""
     grant_id = bytes.fromhex(line.grant_id)

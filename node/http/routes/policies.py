@@ -19,7 +19,7 @@ from node.http.authorization import Reader, ServiceDep, Steward
 from node.http.pagination import Consistent, snapshot_of
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import Decision, Hex32, Model, Name, Verdict, Written
+from node.http.schemas.sharing import Decision, DryRunResult, Hex32, Model, Name, WriteResult
 from node.http.submit import Options, write
 from node.replica.ports import StoreReader
 
@@ -31,13 +31,13 @@ TRIED_MAX = 1_000
 """Limit of the newest requests on which a policy is tried."""
 
 
-class PolicyWanted(Model):
+class PolicyBody(Model):
     """A policy in Cedar."""
 
     policy: str = Field(min_length=1, max_length=POLICY_BYTES_MAX)
 
 
-class Tried(BaseModel):
+class PolicyTrialResult(BaseModel):
     """A policy's decision on an earlier request, and that request's real status."""
 
     grant_id: Hex32
@@ -68,9 +68,9 @@ async def publish_policy(
     service: ServiceDep,
     token: Steward,
     name: NamePath,
-    wanted: PolicyWanted,
+    wanted: PolicyBody,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Publish the policy that decides requests for this department's dataset from now on."""
     _check(wanted)
     body, document = contract.PolicyPublish(name), wanted.policy.encode()
@@ -79,8 +79,8 @@ async def publish_policy(
 
 @router.post("/{name}/try")
 def try_policy(
-    service: ServiceDep, _: Steward, name: NamePath, wanted: PolicyWanted
-) -> list[Tried]:
+    service: ServiceDep, _: Steward, name: NamePath, wanted: PolicyBody
+) -> list[PolicyTrialResult]:
     """Try a policy on the newest 1,000 requests for the dataset. This writes nothing."""
     _check(wanted)
     department = service.author.department
@@ -88,14 +88,14 @@ def try_policy(
         offered = dataset(view, department, name)
         if offered is None:
             raise Problem("not-found", f"there is no dataset {department}/{name}")
-        tried: list[Tried] = []
+        tried: list[PolicyTrialResult] = []
         for grant_id in _newest(view.reader, grants_list(department, name)):
             known = grant(view, grant_id)
             assert known is not None, "a listed grant is in the state"
             asked = known.asked
             said = decide(wanted.policy, consumer=known.consumer, request=asked, offered=offered)
             tried.append(
-                Tried(
+                PolicyTrialResult(
                     grant_id=grant_id.hex(),
                     consumer=known.consumer,
                     purpose=asked.purpose,
@@ -114,13 +114,13 @@ async def withdraw_policy(
     name: NamePath,
     decision: Decision,
     options: Options,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Withdraw the policy of this department's dataset. A steward decides its requests again."""
     body = contract.PolicyWithdraw(name, decision.reason)
     return await write(service, token, options, kind="policy.withdraw", body=body)
 
 
-def _check(wanted: PolicyWanted) -> None:
+def _check(wanted: PolicyBody) -> None:
     found = faults(wanted.policy)
     if found:
         raise Problem("invalid-request", "; ".join(found)[:2_000])

@@ -22,7 +22,7 @@ from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Hex32
 from node.runtime.node import Node
 from node.runtime.prover import CertifiedSnapshot, NotCertified, prover_of
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 router = APIRouter(tags=["proofs"], route_class=StrictRoute)
 
@@ -94,14 +94,14 @@ async def _file(request: Request, make: Callable[[], bytes]) -> Response:
     return Response(data, media_type=BYTES_TYPE)
 
 
-def _of_tree(service: Service, make: Make) -> bytes:
+def _of_tree(service: Department, make: Make) -> bytes:
     """Make a proof that needs only leaves, as of the newest certificate. Blocks."""
     certificate = certified(service)
     with snapshot_of(service) as view:
         return make(prover_of(service.node, view.reader, certificate))
 
 
-def _of_state(service: Service, make: Make) -> bytes:
+def _of_state(service: Department, make: Make) -> bytes:
     """Prove the state once the newest block is certified. Blocks. Raises NotCertified."""
     state = CertifiedSnapshot(service.node)
     with state as reader:

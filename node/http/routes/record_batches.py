@@ -16,8 +16,8 @@ from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Hex32
 from node.http.submit import STOPPING, WaitQuery
 from node.replica import ports
-from node.runtime.node import Unknown
-from node.tasks.department import Service
+from node.runtime.node import OutcomeUnknown
+from node.tasks.department import Department
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 
@@ -74,7 +74,7 @@ async def submit_batch(
     return Response(msgspec.json.encode(answer), media_type="application/json")
 
 
-def _parsed(service: Service, body: bytes) -> list[Record]:
+def _parsed(service: Department, body: bytes) -> list[Record]:
     try:
         raws = _RECORDS.decode(body)
     except msgspec.MsgspecError as error:
@@ -99,7 +99,7 @@ def _parsed(service: Service, body: bytes) -> list[Record]:
 
 def _answer(
     records: Sequence[Record],
-    outcomes: Sequence[ports.Accepted | ports.Rejected | Unknown],
+    outcomes: Sequence[ports.Accepted | ports.Rejected | OutcomeUnknown],
     *,
     certified: bool,
 ) -> dict[str, object]:
@@ -117,7 +117,7 @@ def _answer(
                 shown.append(
                     {"record_id": record_id, "code": outcome.code, "detail": outcome.detail}
                 )
-            case Unknown():
+            case OutcomeUnknown():
                 detail = "it is on its way"
                 shown.append({"record_id": record_id, "code": "unknown-outcome", "detail": detail})
     return {"accepted": accepted, "certified": certified, "outcomes": shown}

@@ -26,7 +26,14 @@ from node.http.parameters import KindQuery, check_departments
 from node.http.problems import Problem
 from node.http.routes.tlog import certified
 from node.http.routing import StrictRoute
-from node.http.schemas.sharing import BlockView, Name, RecordPage, RecordView, Verdict, Written
+from node.http.schemas.sharing import (
+    BlockView,
+    DryRunResult,
+    Name,
+    RecordPage,
+    RecordView,
+    WriteResult,
+)
 from node.http.submit import DryRunQuery, WaitQuery, take_record
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
@@ -41,7 +48,7 @@ async def submit_record(
     token: App,
     wait: WaitQuery = "certified",
     dry_run: DryRunQuery = False,
-) -> Written | Verdict:
+) -> WriteResult | DryRunResult:
     """Submit one record that this department has signed, as bytes.
 
     The node also takes other departments' ballots, proposals, and records that add or revoke a key.

@@ -33,7 +33,7 @@ from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ConsistencyView, InclusionView
 from node.storage.leveldb import stored_nodes
-from node.tasks.department import Service
+from node.tasks.department import Department
 
 router = APIRouter(tags=["transparency"], route_class=StrictRoute)
 tlog_router = APIRouter(tags=["transparency"])
@@ -87,7 +87,7 @@ def log_tile(
     return Response(b"".join(hashes), media_type=BYTES_TYPE, headers=_FOR_EVER)
 
 
-def _place(service: Service, level: int, path: str) -> tuple[int, int]:
+def _place(service: Department, level: int, path: str) -> tuple[int, int]:
     """Return a tile's first hash or leaf and their number. Raises Problem if it is not
     certified."""
     place, partial, text = path.partition(".p/")
@@ -179,7 +179,7 @@ def inclusion(service: ServiceDep, _: Reader, record_id: RecordPath) -> Inclusio
     return InclusionView(leaf_index=place.leaf_index, tree_size=size, hashes=hashes)
 
 
-def certified(service: Service) -> Certificate:
+def certified(service: Department) -> Certificate:
     """Return the newest certificate. Raises Problem if there is none yet."""
     certificate = service.node.certificate
     if certificate is None:

@@ -7,14 +7,14 @@ from pydantic import BaseModel
 
 from audit.reports.queries import ALWAYS
 from audit.reports.usage_stats import COUNTS, Usage, UsageAt, Use
-from node.errors import NotCounted
+from node.errors import StatsNotReady
 from node.http.authorization import Reader, ServiceDep
 from node.http.parameters import check_departments
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Name
-from node.tasks.department import Service
-from node.tasks.usage_stats import Tallies
+from node.tasks.department import Department
+from node.tasks.usage_stats import UsageStats
 
 router = APIRouter(prefix="/tallies", tags=["audit"], route_class=StrictRoute)
 
@@ -120,13 +120,13 @@ def show_course(
     ]
 
 
-def _tallies(service: Service, from_ms: int, to_ms: int, *names: str | None) -> Tallies:
+def _tallies(service: Department, from_ms: int, to_ms: int, *names: str | None) -> UsageStats:
     """Return the node's tallies. Raises Problem if the question has no answer."""
     if from_ms > to_ms:
         raise Problem("invalid-request", "from_ms is after to_ms")
     check_departments(service.node.view(), *names)
     if service.tallies is None:
-        raise NotCounted("this node does not count who reads data")
+        raise StatsNotReady("this node does not count who reads data")
     return service.tallies
 
 

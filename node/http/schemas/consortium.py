@@ -176,20 +176,20 @@ ActionWanted = Annotated[
 ]
 
 
-class ProposalWanted(Model):
+class ProposalBody(Model):
     """A proposal to make, with its reason. It is also this department's approval."""
 
     action: ActionWanted
     reason: Reason
 
 
-class BallotWanted(Model):
+class VoteBody(Model):
     """This department's ballot on a proposal."""
 
     approves: bool
 
 
-class RecordKeyWanted(Model):
+class RecordKeyBody(Model):
     """A record key of this department. signature: by that key itself, in hexadecimal."""
 
     key: Hex32
@@ -197,7 +197,7 @@ class RecordKeyWanted(Model):
     signature: Hex64
 
 
-class AddedKeyWanted(RecordKeyWanted):
+class AddKeyBody(RecordKeyBody):
     """A record key to add to this department.
 
     host: the department whose node has it and serves this one with it; null if this one keeps it.
@@ -206,7 +206,7 @@ class AddedKeyWanted(RecordKeyWanted):
     host: Name | None = None
 
 
-class KeyRecoveryWanted(RecordKeyWanted):
+class KeyRecoveryBody(RecordKeyBody):
     """A record key that replaces all others of a department, whose keys are lost or stolen.
 
     signed_ms: Unix time of the signatures. recovery_signature: by the department's recovery key, in

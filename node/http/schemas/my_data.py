@@ -11,7 +11,7 @@ ENTRIES_MAX = 1_000
 """Limit of the entries in one answer."""
 
 
-class UsesWanted(Model):
+class AccessLogRequest(Model):
     """A person's question. sign_in: her ID token, for this portal, of the last minutes. since_ms,
     until_ms: show the uses of this time; null for no end."""
 

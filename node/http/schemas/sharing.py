@@ -75,7 +75,7 @@ class DatasetField(Model):
     meaning: str = Field(max_length=2000)
 
 
-class DatasetWanted(Model):
+class DatasetBody(Model):
     """A dataset to publish, or to change."""
 
     name: Name
@@ -101,7 +101,7 @@ class SourceProposal(BaseModel):
     left_out: list[str]
 
 
-class CalendarWanted(Model):
+class CalendarBody(Model):
     """A calendar to publish. weekend: ISO weekdays. Days are YYYY-MM-DD. All lists are sorted."""
 
     title: str = Field(min_length=1, max_length=200)
@@ -111,7 +111,7 @@ class CalendarWanted(Model):
     working_days: list[Day] = Field(default_factory=list, max_length=2_000)
 
 
-class TermWanted(Model):
+class TermBody(Model):
     """A term of a vocabulary. broader: the term of the same list that it narrows."""
 
     name: TermName
@@ -119,12 +119,12 @@ class TermWanted(Model):
     meaning: str = Field("", max_length=500)
 
 
-class VocabularyWanted(Model):
+class VocabularyBody(Model):
     """A vocabulary to publish. Terms are sorted by name."""
 
     title: str = Field(min_length=1, max_length=200)
-    purposes: list[TermWanted] = Field(min_length=1, max_length=256)
-    legal_bases: list[TermWanted] = Field(min_length=1, max_length=64)
+    purposes: list[TermBody] = Field(min_length=1, max_length=256)
+    legal_bases: list[TermBody] = Field(min_length=1, max_length=64)
 
 
 class GrantRate(Model):
@@ -164,7 +164,7 @@ class GrantLimits(Model):
         return self
 
 
-class GrantWanted(Model):
+class GrantRequestBody(Model):
     """A grant to request, or another version of one. purpose, legal_basis: terms of the vocabulary,
     which this node checks first. description, legal_reference: in words.
 
@@ -209,7 +209,7 @@ class GrantPart(Model):
     onward: bool | None = None
 
 
-class EmergencyWanted(GrantWanted):
+class EmergencyBody(GrantRequestBody):
     """An emergency grant to declare. situation: what happened."""
 
     situation: Reason
@@ -235,7 +235,7 @@ class NewDeferral(Model):
     reason: Reason
 
 
-class ExchangeWanted(Model):
+class ExchangeRequestBody(Model):
     """A request for data under a grant. grant_id: the id or its unambiguous beginning. fields: null
     for all granted ones. query: see docs/reference/http-api.md. actor: pseudonym of the official or
     service that acts, null for the app itself."""
@@ -248,7 +248,7 @@ class ExchangeWanted(Model):
     actor: str | None = Field(None, min_length=1, max_length=200)
 
 
-class Written(BaseModel):
+class WriteResult(BaseModel):
     """The place of a record on the ledger. certified: whether enough voters signed its block."""
 
     record_id: Hex32
@@ -257,7 +257,7 @@ class Written(BaseModel):
     certified: bool
 
 
-class Verdict(BaseModel):
+class DryRunResult(BaseModel):
     """The answer to `dry_run=true`."""
 
     allowed: bool
@@ -266,15 +266,15 @@ class Verdict(BaseModel):
     remedy: str | None = None
 
 
-class OfferWritten(Written):
+class PublishResult(WriteResult):
     """The place of a dataset's record. warnings: fields that its source cannot deliver as
     described, each with the reason."""
 
     warnings: list[str]
 
 
-class OfferVerdict(Verdict):
-    """The answer to `dry_run=true` for a dataset. warnings: as in `OfferWritten`."""
+class OfferVerdict(DryRunResult):
+    """The answer to `dry_run=true` for a dataset. warnings: as in `PublishResult`."""
 
     warnings: list[str]
 
@@ -336,7 +336,7 @@ class EmergencyView(BaseModel):
     reviewed: ActView | None
 
 
-class TurnView(BaseModel):
+class NextActionView(BaseModel):
     """The departments that a grant waits for, and their task. due_ms: their deadline, null if there
     is none. overdue: whether it has passed."""
 
@@ -382,7 +382,7 @@ class GrantView(BaseModel):
     decided: ActView
     suspended_by: list[str]
     pending: PendingView | None
-    turn: TurnView | None
+    turn: NextActionView | None
     overdue: bool
     emergency: EmergencyView | None
     exchanges: int
@@ -419,7 +419,7 @@ class ExchangeFailure(BaseModel):
     remedy: str
 
 
-class AskedExchange(BaseModel):
+class ExchangeSummary(BaseModel):
     """An exchange that this node requested. receipt_record: null if it was refused without a
     receipt. height: of the receipt, else 0. time_ms: of the receipt's record, else of the request.
     blindings: open the receipt's commitments to request, response, case and actor.
@@ -442,7 +442,7 @@ class AskedExchange(BaseModel):
 class AskedPage(BaseModel):
     """A page. next: the cursor of the next one, null at the end."""
 
-    items: list[AskedExchange]
+    items: list[ExchangeSummary]
     next: str | None
 
 

@@ -7,7 +7,7 @@ ACCOUNTABILITY = (
         "a certificate is made of a minority",
         "A5",
         (
-            "node.replica.cosigning:Cosigning._suffice",
+            "node.replica.cosigning:Cosigner._suffice",
             "< needed",
             "< needed - 1",
         ),
@@ -83,14 +83,14 @@ ACCOUNTABILITY = (
     bug(
         "a signature counts whether it fits or not",
         "A5",
-        ("node.replica.cosigning:Cosigning.checked", "if not valid:", "if False:"),
+        ("node.replica.cosigning:Cosigner.checked", "if not valid:", "if False:"),
         mode="byzantine",
     ),
     bug(
         "that a height is signed is not kept",
         "A6",
         (
-            "node.replica.cosigning:Cosigning._sign",
+            "node.replica.cosigning:Cosigner._sign",
             'self._buffer.put(store_keys.SIGNED_MARK, height.to_bytes(8, "big"))',
             "pass",
         ),

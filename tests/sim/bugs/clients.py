@@ -7,7 +7,7 @@ CLIENTS = (
         "a new leader serves reads before it has committed in its term",
         "R48",
         (
-            "consensus.leader:Leading.begin_reads",
+            "consensus.leader:Leader.begin_reads",
             "if self._committed_own and",
             "if",
         ),
@@ -47,7 +47,7 @@ CLIENTS = (
             "if False:",
         ),
         (
-            "node.replica.mempool:Intake._enqueue",
+            "node.replica.mempool:Mempool._enqueue",
             "and self._chain.find(record) is None",
             "",
         ),
@@ -63,7 +63,7 @@ CLIENTS = (
         "a client hears of success before it is durable",
         "R45",
         (
-            "node.replica.mempool:Intake._settle",
+            "node.replica.mempool:Mempool._settle",
             "self._out.later(",
             "self._out.now(",
         ),
@@ -71,9 +71,9 @@ CLIENTS = (
     bug(
         "a lost forward is never sent again",
         "R52",
-        ("node.replica.mempool:Intake._resend", "if left:", "if False:"),
+        ("node.replica.mempool:Mempool._resend", "if left:", "if False:"),
         (
-            "node.replica.mempool:Intake.leader_changed",
+            "node.replica.mempool:Mempool.leader_changed",
             "if self._raft.leader is not None:",
             "if False:",
         ),
@@ -88,7 +88,7 @@ CLIENTS = (
         "a record whose proposal was lost is called refused",
         "R53",
         (
-            "node.replica.mempool:Intake.leader_changed",
+            "node.replica.mempool:Mempool.leader_changed",
             "if self._raft.leader is not None:",
             "for lost in list(self._waiting._records):\n"
             "            self._settle_waiting(lost, ports.Rejected('lost', 'the leader fell'))\n"
@@ -99,7 +99,7 @@ CLIENTS = (
         "a node takes what clients bring without limit",
         "limit",
         (
-            "node.replica.mempool:Intake.submit",
+            "node.replica.mempool:Mempool.submit",
             "if not self._room.take(raw, raw, sender):",
             "if False:",
         ),
@@ -108,7 +108,7 @@ CLIENTS = (
     bug(
         "a leader queues without limit what nodes forward",
         "limit",
-        ("ledger.quotas:Shares.take", "if not self.has_room(owner, size):", "if False:"),
+        ("ledger.quotas:FairQuota.take", "if not self.has_room(owner, size):", "if False:"),
         temper="long divergence",
     ),
     bug(

@@ -107,7 +107,7 @@ ELECTIONS = (
         "a leader that nobody answers leads on",
         "R10",
         (
-            "consensus.leader:Leading.tick",
+            "consensus.leader:Leader.tick",
             "if self._settings.check_quorum and not is_quorum(",
             "if False and not is_quorum(",
         ),
@@ -139,7 +139,7 @@ ELECTIONS = (
         "a leader proposes while it hands over",
         "R13",
         (
-            "consensus.leader:Leading.propose",
+            "consensus.leader:Leader.propose",
             "if self.transferee is not None:",
             "if False:",
         ),
@@ -153,7 +153,7 @@ ELECTIONS = (
             "if True or is_opened(",
         ),
         (
-            "consensus.leader:Leading._tell_transferee",
+            "consensus.leader:Leader._tell_transferee",
             "if not self._may_be_followed:",
             "if False:",
         ),

@@ -27,7 +27,7 @@ MEMBERS = (
         "what a peer shows of others counts before it is checked",
         "member",
         (
-            "node.replica.cosigning:Cosigning._hear",
+            "node.replica.cosigning:Cosigner._hear",
             "        if news:",
             "        for claim in news:\n            self._claim(*claim)\n        if news:",
         ),

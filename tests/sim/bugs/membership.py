@@ -14,7 +14,7 @@ MEMBERSHIP = (
     bug(
         "a step is proposed before an entry of the term is committed",
         "R28",
-        ("consensus.leader:Leading._may_step", "self._committed_own and", "True or"),
+        ("consensus.leader:Leader._may_step", "self._committed_own and", "True or"),
         STEPS_WITHOUT_WAITING,
         temper=TEMPER,
     ),
@@ -37,7 +37,7 @@ MEMBERSHIP = (
     bug(
         "a step is proposed while another is pending",
         "R30",
-        ("consensus.leader:Leading._may_step", "and applied >= self._last_step", ""),
+        ("consensus.leader:Leader._may_step", "and applied >= self._last_step", ""),
         STEPS_WITHOUT_WAITING,
         temper=TEMPER,
     ),
@@ -45,7 +45,7 @@ MEMBERSHIP = (
         "a leader that votes no more leads on",
         "R31",
         (
-            "consensus.leader:Leading.adopt",
+            "consensus.leader:Leader.adopt",
             "return self._votes or self.transferee is not None or self._hand_over()",
             "return True",
         ),

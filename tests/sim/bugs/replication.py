@@ -3,7 +3,7 @@
 from sim.bugs.patching import bug
 
 NO_HASH_CHECK = (
-    "consensus.leader:Leading._acknowledged",
+    "consensus.leader:Leader._acknowledged",
     "if point.hash != reply.hash:",
     "if False:",
 )
@@ -54,7 +54,7 @@ REPLICATION = (
             "return self._log.commit",
         ),
         (
-            "consensus.follower:Following.receive_heartbeat",
+            "consensus.follower:Follower.receive_heartbeat",
             "if self._log.last_term == heartbeat.term:",
             "if True:",
         ),
@@ -102,7 +102,7 @@ REPLICATION = (
         "a follower acknowledges before its copy is durable",
         "R45",
         (
-            "consensus.follower:Following.acknowledge",
+            "consensus.follower:Follower.acknowledge",
             "self._send_durably(leader,",
             "self._send(leader,",
         ),
@@ -112,7 +112,7 @@ REPLICATION = (
         "R23",
         ("consensus.leader:PeerProgress.heard", "self.lost()", "pass"),
         (
-            "consensus.leader:Leading.answered",
+            "consensus.leader:Leader.answered",
             "self._feed(sender, asks=True)",
             "self._feed(sender)",
         ),
@@ -131,7 +131,7 @@ REPLICATION = (
         "a new leader has no room for the first entry of its term",
         "R25",
         (
-            "consensus.leader:Leading.__init__",
+            "consensus.leader:Leader.__init__",
             "self.uncommitted_bytes = 0",
             "self.uncommitted_bytes = log.size_of(log.commit + 1, log.last)",
         ),
@@ -151,7 +151,7 @@ REPLICATION = (
         "a leader goes back one entry at a time where logs differ",
         "R27",
         (
-            "consensus.leader:Leading.answered",
+            "consensus.leader:Leader.answered",
             "agree_index=agree.index",
             "agree_index=message.previous_index - 1",
         ),
@@ -168,13 +168,13 @@ REPLICATION = (
     bug(
         "a leader accepts without limit what nobody commits",
         "R25",
-        ("consensus.leader:Leading.propose", "if self.uncommitted_bytes and (", "if False and ("),
+        ("consensus.leader:Leader.propose", "if self.uncommitted_bytes and (", "if False and ("),
         (
             "node.replica.raft:Proposer.propose",
             "if raft.last_index - raft.commit_index >= self._in_flight_max:",
             "if False:",
         ),
-        ("ledger.quotas:Shares.take", "if not self.has_room(owner, size):", "if False:"),
+        ("ledger.quotas:FairQuota.take", "if not self.has_room(owner, size):", "if False:"),
     ),
     bug(
         "what comes twice is a conflict",

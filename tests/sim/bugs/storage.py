@@ -106,12 +106,12 @@ STORAGE = (
         "an offer of a state that is lost is never made again",
         "R37",
         (
-            "consensus.leader:Leading.tick",
+            "consensus.leader:Leader.tick",
             "if progress.flow is Flow.SNAPSHOT:",
             "if False:",
         ),
         (
-            "consensus.leader:Leading.reconnected",
+            "consensus.leader:Leader.reconnected",
             "if progress.flow is Flow.SNAPSHOT:",
             "if progress.flow is Flow.SNAPSHOT:\n            return\n        if False:",
         ),
@@ -121,7 +121,7 @@ STORAGE = (
         "a question for blocks that is lost is never asked again",
         "R37",
         (
-            "node.replica.block_sync:CatchingUp.tick",
+            "node.replica.block_sync:BlockSync.tick",
             "if self._asked is not None and self._since_asked >= ASK_AGAIN_TICKS:",
             "if False:",
         ),
@@ -131,7 +131,7 @@ STORAGE = (
         "an old offer of a state moves the commit index back",
         "R38",
         (
-            "consensus.follower:Following.receive_offer",
+            "consensus.follower:Follower.receive_offer",
             "self.acknowledge(sender, offer.term, self._log.commit)",
             "self.acknowledge(sender, offer.term, self._log.commit)\n"
             "            self._log.commit = RaftIndex(offer.index)",
@@ -153,7 +153,7 @@ STORAGE = (
         "a served certificate is believed without its signatures",
         "R41",
         (
-            "node.replica.block_sync:CatchingUp._check_signatures",
+            "node.replica.block_sync:BlockSync._check_signatures",
             "if not self._check(",
             "if False and not self._check(",
         ),

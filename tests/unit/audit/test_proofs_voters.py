@@ -18,7 +18,7 @@ from audit.proofs.build import Prover
 from audit.proofs.check import Proved, check_proof
 from audit.proofs.format import ProofRefused, VoterChain, accept_one_spelling
 from audit.proofs.trust import CHAIN_BYTES_MAX, Trust
-from audit.verify.verifier import Audit
+from audit.verify.verifier import Verifier
 from contracts.consortium import node
 from contracts.governance import Ballot, Propose
 from contracts.membership import AdmitDepartment, AdmitNode, ChangeVoters
@@ -61,7 +61,7 @@ def changed(trunk: Branch) -> Branch:
 
 
 def codes(branch: Branch) -> list[str]:
-    return [finding.code for finding in Audit(branch.genesis, branch).run().findings]
+    return [finding.code for finding in Verifier(branch.genesis, branch).run().findings]
 
 
 def named(*branches: Branch) -> tuple[str, ...]:
@@ -182,7 +182,7 @@ def test_no_two_majorities_of_a_change_are_without_a_common_voter() -> None:
         branch.block()
         branch.certify(signers)
         assert "voter-change-uncertified" in codes(branch) or "certificate-invalid" in codes(branch)
-        assert Audit(branch.genesis, branch).run().certified == trunk.checkpoint
+        assert Verifier(branch.genesis, branch).run().certified == trunk.checkpoint
 
 
 def test_an_honest_department_is_not_named_for_a_key_that_a_false_branch_gave_it(
@@ -202,7 +202,7 @@ def test_a_change_without_certificate_is_not_skipped(trunk: Branch) -> None:
     """Counter-example d: a later certificate by the new voters does not heal the gap."""
     branch = changed(trunk)
     del branch.values[store_keys.certificate_key(Height(5))]
-    report = Audit(branch.genesis, branch).run()
+    report = Verifier(branch.genesis, branch).run()
     assert [finding.code for finding in report.findings] == ["voter-change-uncertified"]
     assert report.certified is not None and report.certified.height == 4
 

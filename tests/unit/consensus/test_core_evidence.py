@@ -19,7 +19,7 @@ from support.raft_cluster import (
     point,
 )
 
-from consensus import Configuration, Flow, LogEntry, Logged, Role
+from consensus import Configuration, LogEntry, Logged, ProgressState, Role
 from consensus import messages as m
 from consensus.ready import Equivocation, ReplacementRefused
 from consensus.types import NO_HASH
@@ -145,7 +145,7 @@ def test_a1_a_leader_goes_back_before_the_term_whose_leader_signed_two_logs() ->
     assert node.hear(B, m.AppendReply(3, 3, other[2].hash)) == []
     node.acknowledge(B, 4)
     assert node.hear(B, m.AppendReply(3, 3, other[2].hash)) == []
-    assert (progress.match, progress.next, progress.flow) == (4, 5, Flow.REPLICATE)
+    assert (progress.match, progress.next, progress.flow) == (4, 5, ProgressState.REPLICATE)
 
 
 def test_a1_nodes_that_a_liar_divided_meet_again_under_the_next_leader() -> None:

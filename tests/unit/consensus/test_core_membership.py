@@ -19,9 +19,9 @@ from support.raft_cluster import (
     of,
 )
 
-from consensus import Configuration, Flow, ProposalRefused, Raft, Role, Settings
+from consensus import Configuration, ProgressState, ProposalRefused, Raft, Role, Settings
 from consensus import messages as m
-from consensus.leader import Leading
+from consensus.leader import Leader
 from consensus.memory import MemoryStorage, UnsignedProposals
 from consensus.types import is_lost, is_majority, is_quorum, quorum_index
 
@@ -324,7 +324,7 @@ def test_r31_a_leader_that_leaves_commits_without_itself_and_hands_over() -> Non
 def test_r31_a_leader_that_leaves_and_keeps_leading_is_replaced(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Leading, "_votes", True)
+    monkeypatch.setattr(Leader, "_votes", True)
     cluster = changing(JOINT_A_LEAVES, WITHOUT_A_SERVED)
     for step in ("enter", "leave"):
         cluster.change(cluster[A], step)
@@ -537,7 +537,7 @@ def test_adopting_keeps_what_is_known_of_peers_that_stay() -> None:
     assert progress[E] is not None and progress[E].next == 1
     node.raft.adopt(LEARNING)
     new = node.raft.progress(D)
-    assert new is not None and (new.match, new.next, new.flow) == (0, 2, Flow.PROBE)
+    assert new is not None and (new.match, new.next, new.flow) == (0, 2, ProgressState.PROBE)
 
 
 def test_adopting_looks_again_at_commit_reads_and_refusals() -> None:

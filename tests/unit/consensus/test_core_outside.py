@@ -2,7 +2,7 @@
 
 from support.raft_cluster import A, B, C, Cluster, Node, appended, made, of
 
-from consensus import Flow
+from consensus import ProgressState
 from consensus import messages as m
 
 
@@ -11,11 +11,11 @@ def test_an_unreachable_peer_is_sent_one_append_a_heartbeat_until_it_answers() -
     leader.lead()
     leader.acknowledge(B, 1)
     progress = leader.raft.progress(B)
-    assert progress is not None and progress.flow is Flow.REPLICATE
+    assert progress is not None and progress.flow is ProgressState.REPLICATE
     leader.propose(b"on its way")
     leader.settle()
     leader.raft.unreachable(B)
-    assert progress.flow is Flow.PROBE and not progress.in_flight
+    assert progress.flow is ProgressState.PROBE and not progress.in_flight
     assert progress.next == progress.match + 1 == 2
     leader.propose(b"first")
     assert len(of(m.Append, leader.settle(), B)) == 1
@@ -23,7 +23,7 @@ def test_an_unreachable_peer_is_sent_one_append_a_heartbeat_until_it_answers() -
     assert of(m.Append, leader.settle(), B) == []
     assert len(of(m.Append, leader.hear(B, m.HeartbeatReply(1, 0)), B)) == 1
     leader.acknowledge(B, 2)
-    assert progress.flow is Flow.REPLICATE
+    assert progress.flow is ProgressState.REPLICATE
 
 
 def test_nobody_is_unreachable_for_a_follower_or_for_a_leader_of_others() -> None:

@@ -18,7 +18,7 @@ from support.raft_cluster import (
     point,
 )
 
-from consensus import EntryPoint, Flow, LogEntry, Role, SnapshotWanted
+from consensus import EntryPoint, LogEntry, ProgressState, Role, SnapshotRequest
 from consensus import messages as m
 from consensus.follower import AppendOutcome, FollowerAnswer, receive_append
 from consensus.log import Log
@@ -176,9 +176,9 @@ def test_r17_a_stale_refusal_moves_nothing_below_what_is_acknowledged() -> None:
     progress = node.raft.progress(B)
     assert progress is not None and (progress.match, progress.next) == (6, 8)
     node.hear(B, m.AppendRefused(2, 4, 2, 1, False), m.AppendRefused(2, 6, 5, 1, False))
-    assert (progress.match, progress.next, progress.flow) == (6, 8, Flow.REPLICATE)
+    assert (progress.match, progress.next, progress.flow) == (6, 8, ProgressState.REPLICATE)
     node.hear(B, m.AppendRefused(2, 7, 3, 1, False))
-    assert (progress.match, progress.next, progress.flow) == (6, 7, Flow.PROBE)
+    assert (progress.match, progress.next, progress.flow) == (6, 7, ProgressState.PROBE)
 
 
 def test_r17_match_only_grows() -> None:
@@ -351,7 +351,7 @@ def test_who_was_probed_while_others_committed_hears_of_the_commit_at_once() -> 
     assert of(m.Append, node.acknowledge(D, 1)) == [m.Append(1, 1, 1, (), 1)]
     assert node.acknowledge(D, 1) == []
     progress = node.raft.progress(D)
-    assert progress is not None and progress.flow is Flow.REPLICATE
+    assert progress is not None and progress.flow is ProgressState.REPLICATE
     assert not progress.in_flight
 
 
@@ -384,7 +384,7 @@ def test_a_leaders_word_that_an_entry_far_ahead_is_committed_is_no_proof() -> No
     claimed = m.Append(1, 0, 0, (years.entry,), 1)
     assert node.hear(A, claimed) == [(A, m.AppendRefused(1, 0, 0, 0, True))]
     assert (node.raft.last_index, node.raft.commit_index) == (0, 0)
-    assert node.wanted == SnapshotWanted(A, EntryPoint(1, 1, years.hash))
+    assert node.wanted == SnapshotRequest(A, EntryPoint(1, 1, years.hash))
 
 
 def test_a_leader_that_a_quorum_finds_early_steps_down() -> None:

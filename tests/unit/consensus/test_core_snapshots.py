@@ -6,12 +6,12 @@ from support.raft_cluster import THREE, A, B, C, Cluster, D, Node, agreed, appen
 from consensus import (
     Configuration,
     EntryPoint,
-    Flow,
     Logged,
+    ProgressState,
     Raft,
     Role,
     Settings,
-    SnapshotWanted,
+    SnapshotRequest,
     Unwritten,
 )
 from consensus import messages as m
@@ -147,7 +147,7 @@ def test_a_peer_whose_next_entry_is_compacted_is_offered_the_beginning_once() ->
     sent = node.hear(B, m.AppendRefused(2, 8, 3, 1, False))
     assert sent == [(B, offered(node, 8))]
     progress = node.raft.progress(B)
-    assert progress is not None and (progress.flow, progress.offered) == (Flow.SNAPSHOT, 8)
+    assert progress is not None and (progress.flow, progress.offered) == (ProgressState.SNAPSHOT, 8)
     assert node.hear(B, m.HeartbeatReply(2, 0)) == []
     node.propose(b"x")
     assert of(m.Append, node.settle(), B) == []
@@ -176,7 +176,7 @@ def test_a_peer_that_arrives_at_the_beginning_is_fed_on_from_there() -> None:
     behind_peer(node)
     (append,) = of(m.Append, node.acknowledge_at(B, 8), B)
     progress = node.raft.progress(B)
-    assert progress is not None and (progress.flow, progress.match) == (Flow.REPLICATE, 8)
+    assert progress is not None and (progress.flow, progress.match) == (ProgressState.REPLICATE, 8)
     assert (append.previous_index, len(append.entries)) == (8, 3)
 
 
@@ -195,19 +195,19 @@ def test_r37_the_beginning_moves_on_while_a_peer_fetches_the_old_one() -> None:
     assert node.hear(B, m.AppendReply(2, 5, TEN[4].hash)) == []
     assert node.hear(B, m.AppendReply(2, 8, TEN[7].hash)) == [(B, offered(node, 9))]
     progress = node.raft.progress(B)
-    assert progress is not None and (progress.flow, progress.offered) == (Flow.SNAPSHOT, 9)
+    assert progress is not None and (progress.flow, progress.offered) == (ProgressState.SNAPSHOT, 9)
     assert node.hear(B, m.AppendReply(2, 8, TEN[7].hash)) == []
     node.acknowledge_at(B, 9)
-    assert progress.flow is Flow.REPLICATE
+    assert progress.flow is ProgressState.REPLICATE
 
 
 def test_an_ack_from_before_the_beginning_by_a_peer_that_is_fed_changes_nothing() -> None:
     node = compacted_leader()
     node.acknowledge(B, 10)
     progress = node.raft.progress(B)
-    assert progress is not None and progress.flow is Flow.REPLICATE
+    assert progress is not None and progress.flow is ProgressState.REPLICATE
     assert node.hear(B, m.AppendReply(2, 7, TEN[6].hash)) == []
-    assert (progress.flow, progress.match) == (Flow.REPLICATE, 10)
+    assert (progress.flow, progress.match) == (ProgressState.REPLICATE, 10)
 
 
 def test_an_old_peer_gets_no_offer_and_heartbeats_all_the_same() -> None:
@@ -224,12 +224,12 @@ def test_a_follower_asks_its_driver_for_a_state_it_lacks() -> None:
     node = Node(B, log=TEN[:3], term=1)
     offer = m.SnapshotOffer(2, 8, 1, TEN[7].hash)
     assert node.hear(A, offer) == []
-    assert node.wanted == SnapshotWanted(A, point(TEN, 8))
+    assert node.wanted == SnapshotRequest(A, point(TEN, 8))
     assert (node.raft.leader, node.raft.term, node.raft.commit_index) == (A, 2, 0)
     assert node.raft.ready().snapshot is None
     node.wanted = None
     node.hear(A, offer)
-    assert node.wanted == SnapshotWanted(A, point(TEN, 8))
+    assert node.wanted == SnapshotRequest(A, point(TEN, 8))
 
 
 def test_r38_an_offer_of_what_is_committed_is_answered_with_where_the_node_is() -> None:
@@ -509,7 +509,7 @@ def test_a_node_far_behind_takes_a_state_and_then_entries() -> None:
     assert cluster[C].executed == cluster[A].executed
     assert cluster[C].raft.last_index == 12
     progress = cluster[A].raft.progress(C)
-    assert progress is not None and progress.flow is Flow.REPLICATE
+    assert progress is not None and progress.flow is ProgressState.REPLICATE
 
 
 def test_r37_a_restart_in_the_middle_of_a_transfer_begins_it_again() -> None:

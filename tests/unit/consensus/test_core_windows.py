@@ -5,7 +5,7 @@ from typing import get_args
 import pytest
 from support.raft_cluster import FIVE, ONE, A, B, C, Cluster, D, E, Node, appended, made, of, point
 
-from consensus import Configuration, Flow, PeerProgress, ProposalRefused, Role, Settings
+from consensus import Configuration, PeerProgress, ProgressState, ProposalRefused, Role, Settings
 from consensus import messages as m
 from consensus.leader import AGAIN_BYTES_MAX, PROBE_BYTES, QUIET_BYTES, QUIET_HEARTBEATS
 
@@ -124,13 +124,13 @@ def test_r23_a_caught_up_peer_in_probe_returns_to_replicate_with_the_next_heartb
     node.lead()
     node.acknowledge(B, 1)
     progress = node.raft.progress(B)
-    assert progress is not None and progress.flow is Flow.REPLICATE
+    assert progress is not None and progress.flow is ProgressState.REPLICATE
     node.raft.reconnected(B)
     assert node.settle() == [(B, m.Append(1, 1, 1, (), 0))]
-    assert progress.flow is Flow.PROBE
+    assert progress.flow is ProgressState.PROBE
     assert node.hear(B, m.HeartbeatReply(1, 0)) == [(B, m.Append(1, 1, 1, (), 0))]
     node.acknowledge(B, 1)
-    assert progress.flow is Flow.REPLICATE
+    assert progress.flow is ProgressState.REPLICATE
     assert node.hear(B, m.HeartbeatReply(1, 0)) == []
 
 
@@ -458,7 +458,11 @@ def test_a_window_is_full_at_its_limits() -> None:
     progress.acknowledged(3)
     assert (progress.in_flight_bytes, progress.next, progress.match) == (5, 5, 3)
     progress.offer(9)
-    assert (progress.flow, progress.in_flight_bytes, progress.offered) == (Flow.SNAPSHOT, 0, 9)
+    assert (progress.flow, progress.in_flight_bytes, progress.offered) == (
+        ProgressState.SNAPSHOT,
+        0,
+        9,
+    )
     assert not progress.may_send(messages_max=9, bytes_max=100)
     assert not progress.refused(previous_index=4, agree_index=1)
 
@@ -487,36 +491,36 @@ def everything(progress: PeerProgress) -> tuple[object, ...]:
 
 def test_every_state_begins_with_nothing_under_way() -> None:
     progress = PeerProgress(next_index=5)
-    assert everything(progress) == (0, 5, Flow.PROBE, [], 0, 0, 0, 0)
+    assert everything(progress) == (0, 5, ProgressState.PROBE, [], 0, 0, 0, 0)
     progress.sent(last_index=5, size_bytes=9)
     progress.heard()
-    assert everything(progress) == (0, 5, Flow.PROBE, [], 0, 0, 0, 0)
+    assert everything(progress) == (0, 5, ProgressState.PROBE, [], 0, 0, 0, 0)
     progress.acknowledged(7)
-    assert everything(progress) == (7, 8, Flow.REPLICATE, [], 0, 0, 0, 0)
+    assert everything(progress) == (7, 8, ProgressState.REPLICATE, [], 0, 0, 0, 0)
     progress.acknowledged(9)
-    assert everything(progress) == (9, 10, Flow.REPLICATE, [], 0, 0, 0, 0)
+    assert everything(progress) == (9, 10, ProgressState.REPLICATE, [], 0, 0, 0, 0)
     assert not progress.refused(previous_index=9, agree_index=1)
-    assert everything(progress) == (9, 10, Flow.REPLICATE, [], 0, 0, 0, 0)
+    assert everything(progress) == (9, 10, ProgressState.REPLICATE, [], 0, 0, 0, 0)
     progress.sent(last_index=10, size_bytes=9)
     progress.heard()
     progress.lost()
-    assert everything(progress) == (9, 10, Flow.PROBE, [], 0, 0, 0, 0)
+    assert everything(progress) == (9, 10, ProgressState.PROBE, [], 0, 0, 0, 0)
     progress.sent(last_index=10, size_bytes=9)
     progress.lost()
-    assert everything(progress) == (9, 10, Flow.PROBE, [], 0, 0, 0, 0)
+    assert everything(progress) == (9, 10, ProgressState.PROBE, [], 0, 0, 0, 0)
     progress.offer(12)
-    assert everything(progress) == (9, 13, Flow.SNAPSHOT, [], 0, 0, 0, 12)
+    assert everything(progress) == (9, 13, ProgressState.SNAPSHOT, [], 0, 0, 0, 12)
 
 
 def test_a_late_ack_does_not_end_probing() -> None:
     progress = PeerProgress(next_index=9)
     progress.acknowledged(6)
     progress.lost()
-    assert (progress.flow, progress.next) == (Flow.PROBE, 7)
+    assert (progress.flow, progress.next) == (ProgressState.PROBE, 7)
     progress.acknowledged(5)
-    assert (progress.flow, progress.match) == (Flow.PROBE, 6)
+    assert (progress.flow, progress.match) == (ProgressState.PROBE, 6)
     progress.acknowledged(6)
-    assert progress.flow is Flow.REPLICATE
+    assert progress.flow is ProgressState.REPLICATE
 
 
 def test_a_refusal_in_probe_answers_the_newest_probe_only() -> None:
@@ -531,7 +535,7 @@ def test_a_refusal_in_probe_answers_the_newest_probe_only() -> None:
     progress.acknowledged(1)
     progress.lost()
     assert not progress.refused(previous_index=1, agree_index=0)
-    assert (progress.next, progress.flow) == (2, Flow.PROBE)
+    assert (progress.next, progress.flow) == (2, ProgressState.PROBE)
 
 
 def test_whoever_was_sent_or_said_something_just_now_is_not_asked() -> None:
@@ -545,7 +549,11 @@ def test_whoever_was_sent_or_said_something_just_now_is_not_asked() -> None:
     progress.sent(last_index=4, size_bytes=1)
     assert not any(progress.heard() for _ in range(QUIET_HEARTBEATS - 1))
     assert progress.heard()
-    assert (progress.flow, progress.next, len(progress.in_flight)) == (Flow.REPLICATE, 5, 2)
+    assert (progress.flow, progress.next, len(progress.in_flight)) == (
+        ProgressState.REPLICATE,
+        5,
+        2,
+    )
     progress.acknowledged(4)
     assert not any(progress.heard() for _ in range(2 * QUIET_HEARTBEATS))
 

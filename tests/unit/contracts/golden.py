@@ -26,7 +26,7 @@ from harness import (
     wanted,
 )
 
-from contracts.admin_events import NodeAct
+from contracts.admin_events import AdminEvent
 from contracts.catalogue import DatasetWithdraw
 from contracts.consortium import NodeSupports
 from contracts.grants import GrantApprove, GrantDefer
@@ -98,7 +98,7 @@ def _change_the_council(stage: Council) -> None:
     stage.decide_to(RaiseRules(2, calls_off=True))
     moved = NodeMove(stage.node_of("civil-affairs"), "civil-affairs.example:7401")
     stage.accept(stage.sign("civil-affairs", "node.move", moved))
-    look = NodeAct("queries-shown", (stage.grant_id.hex(),), "a complaint")
+    look = AdminEvent("queries-shown", (stage.grant_id.hex(),), "a complaint")
     stage.accept(stage.sign("civil-affairs", "node.act", look))
     question = asked_why(stage)
     answer = QuestionAnswer(question.record_id, "a new clerk learned the register")

@@ -37,7 +37,7 @@ from contracts.grants import (
     GrantDecision,
     GrantReply,
     GrantRequest,
-    Part,
+    PartialApproval,
     parse_grant,
 )
 from contracts.limits import Limits
@@ -45,7 +45,7 @@ from contracts.state import acts_list, grant_key, receipts_list
 from contracts.state_machine import Candidate, ExecutedBlock, candidate, execute_entry, genesis_tip
 from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
-from ledger.blocks import Entry, Step, block_hash, parse_block_header
+from ledger.blocks import ConfigChange, Entry, block_hash, parse_block_header
 from ledger.codec import encode
 from ledger.records import Record
 from ledger.signatures import verify
@@ -127,7 +127,7 @@ class Ledger:
         *sent: Sent,
         time_ms: int | None = None,
         pruned: bool = False,
-        step: Step | None = None,
+        step: ConfigChange | None = None,
     ) -> ExecutedBlock:
         """Appends the block of one entry. pruned: execute as an auditor without attachments."""
         self.time_ms = self.time_ms + 1_000 if time_ms is None else time_ms
@@ -377,7 +377,7 @@ class Stage(Ledger):
         asked = self.grant(grant_id).asked
         names = Limits.__struct_fields__
         limits = {name: changes.pop(name) for name in names if name in changes}
-        part = Part(
+        part = PartialApproval(
             asked.fields,
             asked.valid_until_ms,
             msgspec.structs.replace(asked.limits, **limits),

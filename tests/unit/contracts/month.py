@@ -38,7 +38,7 @@ from contracts.grants import (
     GrantDecision,
     GrantReply,
     GrantRequest,
-    Part,
+    PartialApproval,
     grant,
     overdue,
 )
@@ -241,20 +241,20 @@ class City:
         }
         return GrantRequest(**(asked | changes))
 
-    def _part(self, asked: GrantRequest) -> Part | None:
+    def _part(self, asked: GrantRequest) -> PartialApproval | None:
         """The whole mostly; else a part, or now and then something that is none."""
         draw = self.chance.random()
         if draw < 0.6:
             return None
         other = self._wanted(asked.provider, asked.dataset)
         if draw < 0.65:
-            return Part(other.fields, other.valid_until_ms, other.limits, other.onward)
+            return PartialApproval(other.fields, other.valid_until_ms, other.limits, other.onward)
         fields = tuple(sorted(self.chance.sample(asked.fields, 1)))
         until_ms = asked.valid_until_ms - self.chance.choice((0, 0, HOUR_MS, DAY_MS))
         limits = asked.limits
         if not limits.exchanges_max or limits.exchanges_max > 5:
             limits = replace(limits, exchanges_max=5)
-        return Part(fields, max(0, until_ms), limits, onward=False)
+        return PartialApproval(fields, max(0, until_ms), limits, onward=False)
 
     def _request(self) -> None:
         provider, name = self.chance.choice(sorted(self.oracle.data))

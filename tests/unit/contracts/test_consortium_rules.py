@@ -9,7 +9,7 @@ from harness import CITY, DAY_MS, description, offer, wanted
 from support.factories import Consortium
 
 from contracts import catalogue, state_machine
-from contracts.admin_events import NodeAct
+from contracts.admin_events import AdminEvent
 from contracts.catalogue import Description
 from contracts.consortium import (
     SETTINGS,
@@ -143,7 +143,7 @@ def test_a_contract_is_in_force_since_its_rules(
 def test_a_body_may_use_a_later_field_since_its_rules(
     council: Council, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class GrownAct(NodeAct, frozen=True):
+    class GrownAct(AdminEvent, frozen=True):
         later = (2,)
 
         place: str = ""
@@ -152,8 +152,8 @@ def test_a_body_may_use_a_later_field_since_its_rules(
     grown = replace(CONTRACTS["node.act"], body=body)
     monkeypatch.setattr(state_machine, "CONTRACTS", {**CONTRACTS, "node.act": grown})
     without, using = (GrownAct("node-changed", (), "", place) for place in ("", "the archive"))
-    assert encode(without) == encode(NodeAct("node-changed", (), ""))
-    assert body.decode(encode(NodeAct("node-changed", (), ""))) == without
+    assert encode(without) == encode(AdminEvent("node-changed", (), ""))
+    assert body.decode(encode(AdminEvent("node-changed", (), ""))) == without
     council.accept(council.sign("health", "node.act", without))
     assert council.codes(council.sign("health", "node.act", using)) == ["malformed-body"]
     able(council, 3)
@@ -171,7 +171,7 @@ def test_a_header_may_use_a_later_field_since_its_rules(
         place: str = ""
 
     def grown() -> bytes:
-        header = council.sign("health", "node.act", NodeAct("node-changed", (), "")).header
+        header = council.sign("health", "node.act", AdminEvent("node-changed", (), "")).header
         data = encode(GrownHeader(**msgspec.structs.asdict(header) | {"place": "the archive"}))
         signature = council.city.record_signer("health").sign(
             record_statement(council.city.ledger_id, data)

@@ -23,7 +23,7 @@ from contracts.consortium import (
     target_voters,
     voters_after,
 )
-from contracts.governance import Cast, is_open, tally
+from contracts.governance import CastVote, is_open, tally
 from contracts.grants import GrantDecision, standing
 from contracts.keys import KeyAdd, KeyRecover
 from contracts.membership import (
@@ -39,7 +39,7 @@ from contracts.membership import (
     RevokeKey,
     SuspendDepartment,
 )
-from ledger.blocks import Step, VoterSets
+from ledger.blocks import ConfigChange, VoterSets
 from ledger.genesis import EnrolledDepartment, RecordKey
 
 CHANGE = ChangeSetting("record-skew-ms", 7_000)
@@ -119,8 +119,8 @@ def test_a_department_may_change_its_ballot_and_has_only_one(council: Council) -
     council.accept(council.ballot("civil-affairs", proposal_id, False))
     now_ms = council.time_ms
     assert council.standing(proposal_id).ballots == (
-        Cast("civil-affairs", False, now_ms - 1_000),
-        Cast("health", True, now_ms - 2_000),
+        CastVote("civil-affairs", False, now_ms - 1_000),
+        CastVote("health", True, now_ms - 2_000),
     )
 
 
@@ -312,8 +312,8 @@ def test_voters_change_by_two_steps_and_only_by_those_that_are_due(council: Coun
     target = tuple(sorted({*before.voters, learner} - {leaves}))
     assert target_voters(council.state) == target
     assert council.tip.voters == before
-    enter = Step("enter-joint", before.voters, target)
-    leave = Step("leave-joint", target, ())
+    enter = ConfigChange("enter-joint", before.voters, target)
+    leave = ConfigChange("leave-joint", target, ())
     assert next_step(council.state, council.tip.voters) == enter
     assert council.execute(step=leave).header.voters == before
     assert council.execute(step=enter).header.voters == VoterSets(before.voters, target)
@@ -329,7 +329,7 @@ def test_a_step_counts_only_if_an_earlier_block_decided_it(council: Council) -> 
     leaves = council.node_of(STRANGER)
     proposal_id = council.almost(RetireNode(leaves))
     target = tuple(node_id for node_id in before.voters if node_id != leaves)
-    enter = Step("enter-joint", before.voters, target)
+    enter = ConfigChange("enter-joint", before.voters, target)
     block = council.execute(council.ballot("tourism", proposal_id), step=enter)
     assert target_voters(council.state) == target
     assert block.header.voters == before
@@ -619,7 +619,7 @@ def test_a_proposal_in_the_state_says_what_its_record_said(council: Council) -> 
         "opened_height": block.height,
         "decided_height": block.height,
         "expires_ms": block.header.time_ms + 30 * DAY_MS,
-        "ballots": (Cast("civil-affairs", True, record.header.created_ms),),
+        "ballots": (CastVote("civil-affairs", True, record.header.created_ms),),
     }
     assert member(council.state, "nobody") is None
     assert node(council.state, token("nobody")) is None

@@ -24,7 +24,7 @@ from contracts.membership import (
     RevokeKey,
     SuspendDepartment,
 )
-from ledger.blocks import Step, VoterSets
+from ledger.blocks import ConfigChange, VoterSets
 from ledger.genesis import EnrolmentFile
 from ledger.signatures import Signer
 
@@ -177,7 +177,7 @@ class Both:
         )
         self.ids: list[bytes] = []
         self.meant: dict[bytes, bytes] = {}
-        self.dues: list[Step | None] = [None]
+        self.dues: list[ConfigChange | None] = [None]
 
     def block(self, step: str | None, wanted: list[tuple[Any, ...]]) -> None:
         """One block of both: the same records are accepted, and the same is so afterwards."""
@@ -248,7 +248,7 @@ class Both:
             case _:
                 return self.dumb.revoke_key(name, key, record_key(name, parts[0]))
 
-    def _step(self, step: str | None) -> Step | None:
+    def _step(self, step: str | None) -> ConfigChange | None:
         """The step that is due, one that once was, or one that leaves joint."""
         voters = self.real.tip.voters
         due = consortium.next_step(self.real.state, voters)
@@ -256,7 +256,7 @@ class Both:
             None: None,
             "due": due,
             "stale": self.dues[self.real.tip.height % len(self.dues)],
-            "leave": Step("leave-joint", voters.incoming or voters.voters, ()),
+            "leave": ConfigChange("leave-joint", voters.incoming or voters.voters, ()),
         }[step]
         self.dues += [] if due in self.dues else [due]
         if made is not None:

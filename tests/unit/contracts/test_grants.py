@@ -17,10 +17,10 @@ from support.factories import START_MS
 
 from contracts.catalogue import FIELDS_MAX
 from contracts.grants import (
-    Act,
     Deferral,
     Grant,
-    Pending,
+    GrantEvent,
+    PendingVersion,
     Suspension,
     exhausted,
     grant,
@@ -37,8 +37,8 @@ def test_a_request_leaves_a_grant_with_the_records_id_on_both_lists(stage: Stage
     record = stage.sign(CONSUMER, "grant.request", wanted(), actor="clerk-7")
     stage.accept(record)
     known = stage.grant(record.record_id)
-    asked = Act(stage.tip.height, stage.tip.time_ms, CONSUMER, "clerk-7")
-    waits = Pending(1, None, "conditional", (), "received", (), asked, stage.tip.time_ms)
+    asked = GrantEvent(stage.tip.height, stage.tip.time_ms, CONSUMER, "clerk-7")
+    waits = PendingVersion(1, None, "conditional", (), "received", (), asked, stage.tip.time_ms)
     assert known == Grant(
         grant_id=record.record_id,
         consumer=CONSUMER,
@@ -66,7 +66,7 @@ def test_a_decision_leaves_who_where_and_why(stage: Stage) -> None:
     stage.accept(stage.decide(PROVIDER, "revoke"))
     revoked = stage.grant()
     assert (approved.reason, revoked.reason) == ("", "as agreed")
-    assert revoked.decided == Act(stage.tip.height, stage.tip.time_ms, PROVIDER, "tester")
+    assert revoked.decided == GrantEvent(stage.tip.height, stage.tip.time_ms, PROVIDER, "tester")
     assert approved.decided.height < revoked.decided.height
     assert revoked.requested == approved.requested
     assert revoked.requested.department == CONSUMER
@@ -86,7 +86,7 @@ def test_a_request_may_name_every_field_of_the_widest_dataset(stage: Stage) -> N
     full = structs.replace(asked, fields=tuple(f"{each}{'x' * 5}" for each in fields))
     with pytest.raises(Malformed, match="at most 8272 allowed"):
         stage.sign(CONSUMER, "grant.request", full)
-    act = Act(2**62, 2**62, "d" * 64, "人" * 128)
+    act = GrantEvent(2**62, 2**62, "d" * 64, "人" * 128)
     deciders = tuple(f"{number}{'d' * 63}" for number in range(9))
     head = ListHead(2**63 - 1, (bytes(32),) * 63)
     largest = Grant(
@@ -100,7 +100,7 @@ def test_a_request_may_name_every_field_of_the_widest_dataset(stage: Stage) -> N
         reason="因" * 500,
         requested=act,
         decided=act,
-        pending=Pending(
+        pending=PendingVersion(
             2**62, full, "conditional", deciders, "in-review", deciders, act, 2**62, full
         ),
         emergency=None,

@@ -1,6 +1,6 @@
 """`ledger.quotas`: what is used stays, and nobody takes all of what several share."""
 
-from ledger.quotas import Kept, Recent, Shares, first_to_go, shared
+from ledger.quotas import FairEvictionIndex, FairQuota, Recent, first_to_go, shared
 
 
 def test_what_is_used_again_and_again_stays_and_the_rest_is_forgotten() -> None:
@@ -34,7 +34,7 @@ def test_the_newest_value_counts_also_after_its_generation_was_left() -> None:
 
 
 def test_one_gets_half_two_a_third_each_and_a_newcomer_finds_room() -> None:
-    shares: Shares[str] = Shares(90)
+    shares: FairQuota[str] = FairQuota(90)
     assert sum(shares.take("a") for _ in range(90)) == 45
     assert sum(shares.take("b") for _ in range(90)) == 23
     assert shares.has_room("c") and shares.take("c", 22) and not shares.take("d")
@@ -46,7 +46,7 @@ def test_one_gets_half_two_a_third_each_and_a_newcomer_finds_room() -> None:
 
 
 def test_what_is_kept_makes_room_for_newer_things_of_its_owner() -> None:
-    kept: Kept[int, str] = Kept(count_max=6, size_max=100)
+    kept: FairEvictionIndex[int, str] = FairEvictionIndex(count_max=6, size_max=100)
     assert [kept.add(number, "greedy", 10) for number in range(5)] == [[], [], [], [0], [1]]
     assert kept.add(5, "honest", 10) == [] and kept.add(5, "honest", 20) == []
     assert kept.add(6, "honest", 90) == [6], "it is larger than what others leave"

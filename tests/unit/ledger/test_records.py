@@ -18,8 +18,8 @@ from ledger.attachments import (
 )
 from ledger.blocks import (
     BlockHeader,
+    ConfigChange,
     Entry,
-    Step,
     VoterSets,
     block_hash,
     parse_any_leaf,
@@ -182,7 +182,7 @@ def test_voters_count_in_every_set_that_is_not_empty() -> None:
 
 
 def test_an_entry_reads_back() -> None:
-    step = Step("enter-joint", (bytes(32),), (bytes([1] * 32),))
+    step = ConfigChange("enter-joint", (bytes(32),), (bytes([1] * 32),))
     for entry in (Entry(START_MS, None, ()), Entry(START_MS, step, (b"raw",))):
         assert parse_entry(encode(entry)) == entry
     with pytest.raises(Malformed):

@@ -7,7 +7,7 @@ from demo.cluster import Cluster
 from support.in_process_cluster import found_here, recovery_of
 
 from node.admin.commands import main
-from node.console.pseudonyms import People
+from node.console.pseudonyms import Pseudonyms
 from node.credentials.identity import load_identity
 from node.exchange.vault import Vault
 
@@ -17,7 +17,7 @@ def test_a_pseudonym_is_resolved_also_after_a_restore(tmp_path: Path) -> None:
     found_here(cluster)
     folder, new = cluster["housing"].folder, tmp_path / "new"
     Vault(folder / "spool" / "vault", load_identity(folder / "keys")).close()
-    people = People(folder / "spool", load_identity(folder / "keys"))
+    people = Pseudonyms(folder / "spool", load_identity(folder / "keys"))
     pseudonym = people.remember("https://id.example 42", "Ada Example")
 
     def asked(where: Path, name: str) -> str:

@@ -17,7 +17,7 @@ from node.admin.commands.common import explained
 from node.admin.init import enrol_without_node, make_guest
 from node.config import load_config
 from node.credentials.identity import load_genesis, load_identity
-from node.http.schemas.consortium import KeyRecoveryWanted
+from node.http.schemas.consortium import KeyRecoveryBody
 from node.replica.ports import Batch, Watermark
 from node.storage.leveldb import LevelStore
 
@@ -105,7 +105,7 @@ def test_a_recovery_asks_for_the_recovery_key_and_writes_what_the_route_takes(fo
     command = ["record-key", "new", "--recover", "--config", config]
     done = CliRunner().invoke(main, command, input=paper)
     assert done.exit_code == 0 and "recover-key" in done.output, done.output
-    wanted = KeyRecoveryWanted.model_validate_json((folder / "record-key.json").read_text())
+    wanted = KeyRecoveryBody.model_validate_json((folder / "record-key.json").read_text())
     assert wanted.department == "housing"
 
 
@@ -115,7 +115,7 @@ def test_a_department_without_a_node_recovers_in_a_folder_of_its_own(folder: Pat
     paper = recovery_of("parks").for_paper()
     done = CliRunner().invoke(main, [*command, "--title=Parks"], input=paper)
     assert done.exit_code == 0 and "recover-key" in done.output, done.output
-    wanted = KeyRecoveryWanted.model_validate_json((new / "record-key.json").read_text())
+    wanted = KeyRecoveryBody.model_validate_json((new / "record-key.json").read_text())
     assert wanted.department == "parks"
     assert bytes.fromhex(wanted.key) == load_identity(new / "keys").record_key
 

@@ -7,7 +7,7 @@ from support.leveldb_ledger import dataset
 
 from audit.evidence.forks import compare, full_path, leaves, ledger_of, place, roots_at
 from audit.export import exported
-from audit.verify.verifier import Audit
+from audit.verify.verifier import Verifier
 from ledger import store_keys
 from ledger.checkpoints import Checkpoint, contradict
 from ledger.errors import Malformed
@@ -30,7 +30,7 @@ def trunk(consortium: Consortium) -> Branch:
 
 
 def test_a_branch_made_for_tests_is_a_ledger_that_the_auditor_accepts(trunk: Branch) -> None:
-    report = Audit(trunk.genesis, trunk).run()
+    report = Verifier(trunk.genesis, trunk).run()
     assert report.findings == [] and report.height == 9 and len(report.signers) == 5
 
 

@@ -9,7 +9,7 @@ from support.factories import Consortium
 from support.forged_ledgers import Branch, continuation, cosign, write_store
 from support.leveldb_ledger import dataset
 
-from audit.verify.trusted_checkpoint import CheckpointMemory
+from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from cli.main import main
 from ledger.checkpoints import Certificate, Checkpoint
 from ledger.genesis import parse_genesis_file
@@ -27,7 +27,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (folder / "continued.json").write_bytes(continued.to_json())
     write_store(trunk, folder / "trunk")
     (folder / "genesis.json").write_bytes(consortium.genesis_file.to_json())
-    CheckpointMemory(folder).remember(trunk.checkpoint)
+    TrustedCheckpointStore(folder).remember(trunk.checkpoint)
     for name, third in (("one", "housing"), ("other", "tourism")):
         branch = trunk.copy()
         branch.block(dataset(consortium, "health", name), log=False)

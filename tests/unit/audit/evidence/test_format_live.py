@@ -30,7 +30,6 @@ from node.config import HttpSection
 from node.credentials.tokens import Tokens
 from node.http.app import make_app
 from node.runtime.metrics import Metrics
-from node.tasks.department import Service
 
 
 class Snapshot(Branch):

@@ -27,7 +27,7 @@ from audit.reports.anomalies import (
 )
 from audit.reports.usage_stats import GrantNames, Usage
 from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, Calendar, WorkingDays
-from contracts.grants import Act
+from contracts.grants import GrantEvent
 from contracts.inquiries import QuestionAsk, QuestionState
 
 LINE = GrantNames("ab" * 32, "housing", "registry", "registry/residents")
@@ -214,7 +214,7 @@ def test_what_one_question_can_settle_is_together_and_the_largest_is_first() -> 
 def asked_by(department: str, asked: str = "housing") -> QuestionState:
     """A question about an alert of `LINE`."""
     body = QuestionAsk(asked, "rate", bytes.fromhex(LINE.grant_id), NOW_MS, "Why?")
-    return QuestionState(bytes(32), body, Act(7, NOW_MS + 5, department, "auditor"), None)
+    return QuestionState(bytes(32), body, GrantEvent(7, NOW_MS + 5, department, "auditor"), None)
 
 
 def test_nobody_takes_an_alert_from_others_by_asking_itself_or_a_friend() -> None:

@@ -19,10 +19,10 @@ from vectors.proof_files import golden_branch, left_out_proof
 from audit.ledger_reader import blocks
 from audit.proofs.check import check_proof
 from audit.reports import tables as making
-from audit.reports.queries import ALWAYS, QUESTIONS, Database, Unanswerable
+from audit.reports.queries import ALWAYS, QUESTIONS, Database, QueryError
 from audit.reports.tables import SCHEMA, Tables, make_tables
 from audit.sources.directory import DirectorySource
-from audit.verify.verifier import Audit
+from audit.verify.verifier import Verifier
 from cli.main import main
 from contracts.calendars import DAY_MS
 from contracts.exchanges import Denial, Denials, Line
@@ -158,7 +158,7 @@ def test_rows_that_are_kept_elsewhere_are_the_same(
 
 
 def test_what_no_table_has_is_said_in_words(tables: Tables) -> None:
-    with Database(tables) as database, pytest.raises(Unanswerable, match="nothing"):
+    with Database(tables) as database, pytest.raises(QueryError, match="nothing"):
         database.ask("SELECT nothing FROM records")
 
 
@@ -249,7 +249,7 @@ def test_a_verification_counts_the_attachments_that_are_missing(
 ) -> None:
     world, data = stripped
     with DirectorySource(data) as source:
-        report = Audit(world.branch.genesis, source).run()
+        report = Verifier(world.branch.genesis, source).run()
     assert [finding.code for finding in report.findings] == ["key-missing"]
     assert "2 attachments, 3 missing" in str(report.steps["leaves"])
 

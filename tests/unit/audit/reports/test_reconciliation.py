@@ -19,7 +19,7 @@ from support.leveldb_ledger import RIGHT, dataset, grant_request
 from audit.ledger_reader import Grants
 from audit.reports.reconciliation import Reconciliation, reconcile
 from audit.verify.segment_reader import read_leaves
-from audit.verify.verifier import Audit
+from audit.verify.verifier import Verifier
 from cli.main import main
 from contracts import exchanges as forms
 from contracts.catalogue import DatasetOffer
@@ -151,7 +151,7 @@ def test_of_a_thousand_exchanges_exactly_the_five_that_do_not_fit_are_named() ->
     for value, field in altered.items():
         book.acknowledge([value], **{field: bytes(32)})
     book.acknowledge([ghost])
-    report = Audit(book.branch.genesis, book.branch).run()
+    report = Verifier(book.branch.genesis, book.branch).run()
     assert [finding.code for finding in report.findings] == ["certificate-missing"]
     found = book.later()
     assert sorted(named(found)) == sorted(

@@ -13,8 +13,8 @@ from audit.sources.spill_store import ScratchFolder
 from audit.verify import verifier
 from audit.verify.resume import MARK, ProgressRefused
 from audit.verify.segments import judge_at_once
-from audit.verify.trusted_checkpoint import CheckpointMemory, MemoryDamaged
-from audit.verify.verifier import Audit, Report, Unreadable
+from audit.verify.trusted_checkpoint import MemoryDamaged, TrustedCheckpointStore
+from audit.verify.verifier import Report, Unreadable, Verifier
 from contracts.grants import GrantApprove
 from ledger import store_keys
 from ledger.types import LeafIndex
@@ -64,7 +64,7 @@ def folder(tmp_path: Path, branch: Branch) -> Path:
             raise BrokenOff
 
     with ScratchFolder(kept) as scratch, pytest.raises(BrokenOff):
-        Audit(
+        Verifier(
             branch.genesis,
             branch,
             scratch=scratch,
@@ -77,7 +77,7 @@ def folder(tmp_path: Path, branch: Branch) -> Path:
 
 def continued(folder: Path, branch: Branch, secret: bytes = SECRET) -> Report:
     with ScratchFolder(folder) as scratch:
-        return Audit(branch.genesis, branch, scratch=scratch, secret=secret).run()
+        return Verifier(branch.genesis, branch, scratch=scratch, secret=secret).run()
 
 
 def test_an_audit_goes_on_where_it_was_broken_off_and_says_the_same(
@@ -87,7 +87,7 @@ def test_an_audit_goes_on_where_it_was_broken_off_and_says_the_same(
     assert report.holds, report.findings
     assert 5 <= report.resumed_height <= 7
     report.resumed_height = 0
-    assert report == Audit(branch.genesis, branch).run()
+    assert report == Verifier(branch.genesis, branch).run()
 
 
 def test_what_comes_after_the_progress_is_judged(folder: Path, branch: Branch) -> None:
@@ -188,10 +188,10 @@ def test_no_folder_of_another_kind_is_written_to(tmp_path: Path) -> None:
 
 
 def test_the_secret_is_drawn_once_and_is_the_owners_alone(tmp_path: Path) -> None:
-    memory = CheckpointMemory(tmp_path / "memory")
+    memory = TrustedCheckpointStore(tmp_path / "memory")
     secret = memory.secret()
     assert len(secret) == 32
-    assert CheckpointMemory(tmp_path / "memory").secret() == secret
+    assert TrustedCheckpointStore(tmp_path / "memory").secret() == secret
     path = tmp_path / "memory" / "progress.key"
     assert path.stat().st_mode & 0o777 == 0o600
     path.write_bytes(b"short")

@@ -11,7 +11,7 @@ from support.leveldb_ledger import dataset, grant_request, receipts
 from audit.sources.spill_store import ScratchFolder
 from audit.verify import spill
 from audit.verify.spill import Nonces, ScratchTable
-from audit.verify.verifier import Audit, Unreadable
+from audit.verify.verifier import Unreadable, Verifier
 from contracts.grants import GrantApprove
 
 
@@ -93,9 +93,9 @@ def test_a_ledger_is_judged_alike_with_almost_nothing_in_memory(tmp_path: Path) 
         branch.block(receipts(consortium, "health", asked.record_id, range(start, start + 1)))
     branch.certify(("health",))
     with ScratchFolder(tmp_path / "scratch") as scratch:
-        report = Audit(branch.genesis, branch, scratch=scratch).run()
+        report = Verifier(branch.genesis, branch, scratch=scratch).run()
         assert any(scratch.scan(b"n", b"o"))
-    assert report == Audit(branch.genesis, branch).run()
+    assert report == Verifier(branch.genesis, branch).run()
     assert report.holds
 
 
@@ -121,7 +121,7 @@ def test_records_without_end_are_not_gathered_without_end(monkeypatch: pytest.Mo
         records = [dataset(consortium, "health", f"table-{number}-{at}") for at in range(4)]
         branch.block(*records)
     branch.certify(("health",))
-    assert Audit(branch.genesis, branch).run().holds
+    assert Verifier(branch.genesis, branch).run().holds
     monkeypatch.setattr("audit.verify.verifier.ENTRY_RECORDS_MAX", 3)
-    [finding] = Audit(branch.genesis, branch).run().findings
+    [finding] = Verifier(branch.genesis, branch).run().findings
     assert (finding.code, finding.place) == ("incomplete-block", "leaf 0")

@@ -10,8 +10,8 @@ from support.leveldb_ledger import record_ledger
 
 from audit.sources import leveldb
 from audit.verify.findings import FINDINGS
-from audit.verify.trusted_checkpoint import CheckpointMemory, MemoryDamaged
-from audit.verify.verifier import Audit, Level, Report, Unreadable
+from audit.verify.trusted_checkpoint import MemoryDamaged, TrustedCheckpointStore
+from audit.verify.verifier import Level, Report, Unreadable, Verifier
 from ledger import store_keys
 from ledger.blocks import parse_block_header
 from ledger.checkpoints import Checkpoint, parse_certificate
@@ -60,7 +60,7 @@ def genesis(recorded: tuple[dict[bytes, bytes], Consortium]) -> GenesisFile:
 
 
 def audited(store: Memory, genesis: GenesisFile, seen: Checkpoint | None = None) -> Report:
-    return Audit(genesis, store, remembered=seen).run()
+    return Verifier(genesis, store, remembered=seen).run()
 
 
 def flipped(value: bytes, place: int = -1) -> bytes:
@@ -253,11 +253,11 @@ def test_what_was_done_is_found_and_named(name: str, store: Memory, genesis: Gen
 
 def test_each_level_checks_what_it_says_and_no_more(store: Memory, genesis: GenesisFile) -> None:
     def found(level: Level) -> set[str]:
-        report = Audit(genesis, store, level=level).run()
+        report = Verifier(genesis, store, level=level).run()
         return {finding.code for finding in report.findings}
 
     assert found("structure") == found("signatures") == found("full") == set()
-    shallow, deep = (Audit(genesis, store, level=level).run() for level in ("structure", "full"))
+    shallow, deep = (Verifier(genesis, store, level=level).run() for level in ("structure", "full"))
     assert (shallow.height, shallow.root, shallow.records, shallow.certified) == (
         deep.height,
         deep.root,
@@ -327,7 +327,7 @@ def test_every_finding_is_provoked_by_some_case() -> None:
 
 
 def test_memory_only_goes_forward_and_says_when_it_is_damaged(tmp_path: Path) -> None:
-    memory = CheckpointMemory(tmp_path)
+    memory = TrustedCheckpointStore(tmp_path)
     assert memory.recall(bytes(32)) is None
     memory.remember(Checkpoint(bytes(32), 5, 9, b"r" * 32))
     memory.remember(Checkpoint(bytes(32), 4, 8, b"s" * 32))

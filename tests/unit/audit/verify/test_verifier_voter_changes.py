@@ -13,12 +13,12 @@ from support.forged_ledgers import Branch, continuation, write_store
 
 from audit.sources.directory import DirectorySource
 from audit.verify.findings import FINDINGS
-from audit.verify.verifier import Audit, Report
+from audit.verify.verifier import Report, Verifier
 from contracts.governance import Ballot, Propose
 from contracts.keys import KeyAdd, KeyRevoke
 from contracts.membership import Action, ChangeVoters
 from ledger import store_keys
-from ledger.blocks import Step, VoterSets, parse_block_header
+from ledger.blocks import ConfigChange, VoterSets, parse_block_header
 from ledger.checkpoints import Certificate, parse_certificate
 from ledger.codec import encode
 from ledger.genesis import RecordKey
@@ -85,7 +85,7 @@ def certified(**changes: tuple[str, ...] | None) -> Branch:
 
 
 def audited(branch: Branch) -> Report:
-    return Audit(branch.genesis, branch).run()
+    return Verifier(branch.genesis, branch).run()
 
 
 def codes(report: Report) -> list[str]:
@@ -101,7 +101,7 @@ def test_a_ledger_whose_voters_changed_holds_by_the_voters_at_each_block(tmp_pat
     assert report.signers == (HOUSING, TOURISM)
     assert "the voters changed 2 times" in report.steps["certificates"]
     with DirectorySource(write_store(branch, tmp_path / "data")) as source:
-        assert Audit(branch.genesis, source).run().findings == []
+        assert Verifier(branch.genesis, source).run().findings == []
 
 
 def test_the_headers_say_who_votes_at_each_height() -> None:
@@ -169,7 +169,7 @@ def test_a_ledger_that_was_continued_needs_a_certificate_for_each_change(
     branch = certified(**{f"h{each}": None for each in range(height, END)})
     branch.whole = False
     last = parse_certificate(branch.values.pop(store_keys.certificate_key(Height(END))))
-    report = Audit(continuation(branch, last), branch).run()
+    report = Verifier(continuation(branch, last), branch).run()
     places = [each.place for each in report.findings if each.code == "voter-change-uncertified"]
     assert places == ([f"block {height}"] if found else [])
 
@@ -239,7 +239,7 @@ def test_a_header_that_hides_a_step_of_its_entry_is_found() -> None:
 def test_a_step_that_was_not_due_has_no_effect_and_is_no_finding() -> None:
     branch = grown(DECIDED)
     branch.certify((CIVIL, HOUSING))
-    branch.block(step=Step("leave-joint", NEW, ()))
+    branch.block(step=ConfigChange("leave-joint", NEW, ()))
     assert branch.replay.tip.voters == VoterSets(OLD)
     assert audited(branch).findings == []
 

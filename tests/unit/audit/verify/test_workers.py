@@ -18,8 +18,8 @@ from support.requirements import needs_package
 from audit.verify import workers
 from audit.verify.segment_reader import SEGMENT_BYTES_MAX, judged_segments
 from audit.verify.segments import Judge, judge_at_once
-from audit.verify.verifier import Audit, Report
-from audit.verify.workers import Cores, DaskCluster, Unjudged
+from audit.verify.verifier import Report, Verifier
+from audit.verify.workers import Cores, DaskCluster, WorkersUnavailable
 from contracts.exchanges import ReceiptLine, Receipts
 from contracts.grants import GrantApprove
 from ledger import store_keys
@@ -60,7 +60,7 @@ def forged(branch: Branch) -> Branch:
 
 
 def audited(branch: Branch, judge: Judge) -> Report:
-    return Audit(branch.genesis, branch, judge=judge).run()
+    return Verifier(branch.genesis, branch, judge=judge).run()
 
 
 @pytest.fixture
@@ -94,7 +94,7 @@ def test_a_process_that_ends_is_said(branch: Branch) -> None:
         judge(next(segment for segment, _ in judged_segments(branch, judge_at_once)))()
         [worker] = multiprocessing.active_children()
         worker.kill()
-        with pytest.raises(Unjudged, match="a worker process terminated"):
+        with pytest.raises(WorkersUnavailable, match="a worker process terminated"):
             audited(branch, judge)
 
 
@@ -139,9 +139,11 @@ def test_a_dask_cluster_finds_what_one_function_finds(
         monkeypatch.setattr(workers, "CLUSTER_PAUSE_S", 0.1)
         monkeypatch.setattr(workers, "CLUSTER_TIMEOUT_S", 0.3)
         cluster.scale(0)
-        with pytest.raises(Unjudged, match=r"no worker of the Dask cluster at .* is left"):
+        with pytest.raises(
+            WorkersUnavailable, match=r"no worker of the Dask cluster at .* is left"
+        ):
             audited(branch, judge)
-        with pytest.raises(Unjudged, match="has no worker"):
+        with pytest.raises(WorkersUnavailable, match="has no worker"):
             DaskCluster(cluster.scheduler_address)
 
 
@@ -154,15 +156,15 @@ def test_a_small_ledger_starts_no_processes(branch: Branch) -> None:
 def test_a_cluster_that_does_not_answer_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
     needs_package("distributed")
     monkeypatch.setattr(workers, "CLUSTER_TIMEOUT_S", 0.3)
-    with pytest.raises(Unjudged, match="host is no scheduler's address"):
+    with pytest.raises(WorkersUnavailable, match="host is no scheduler's address"):
         DaskCluster("host")
-    with pytest.raises(Unjudged, match="no Dask scheduler answers at tcp://127.0.0.1:9"):
+    with pytest.raises(WorkersUnavailable, match="no Dask scheduler answers at tcp://127.0.0.1:9"):
         DaskCluster("tcp://127.0.0.1:9")
 
 
 def test_lacking_dask_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "distributed", None)
-    with pytest.raises(Unjudged, match="Dask is not installed here") as caught:
+    with pytest.raises(WorkersUnavailable, match="Dask is not installed here") as caught:
         DaskCluster("tcp://127.0.0.1:9")
     assert "concordat-ledger[dask]" in caught.value.remedy
 

@@ -23,7 +23,7 @@ from audit.sources.exported import ExportSource
 from audit.sources.leveldb_files import check_files
 from audit.sources.live import LiveSource
 from audit.verify import verifier
-from audit.verify.trusted_checkpoint import CheckpointMemory
+from audit.verify.trusted_checkpoint import TrustedCheckpointStore
 from audit.verify.verifier import Unreadable
 from cli.main import main
 from ledger import store_keys
@@ -139,7 +139,7 @@ def test_a_copy_from_before_a_continuation_is_not_taken_for_the_present_ledger(
     newest = continuation(branch, branch.certify(("health",)))
     genesis.write_bytes(newest.to_json())
     seen = Checkpoint(newest.ledger_id, 9, 20, bytes(32))
-    CheckpointMemory(tmp_path / "other").remember(seen)
+    TrustedCheckpointStore(tmp_path / "other").remember(seen)
     for command, code in (("verify", "FOUND ledger-continued"), ("policies", "does not hold")):
         words = ["audit", command, data, "--genesis", str(genesis)]
         done = CliRunner().invoke(main, words, env={"CONCORDAT_AUDIT_MEMORY": str(tmp_path / "no")})
@@ -156,7 +156,7 @@ def test_questions_to_an_older_copy_of_a_ledger_are_answered(
     data, genesis = str(write_store(branch, tmp_path / "data")), tmp_path / "genesis.json"
     genesis.write_bytes(branch.genesis.to_json())
     seen = Checkpoint(branch.genesis.ledger_id, 10**6, 10**7, bytes(32))
-    CheckpointMemory(tmp_path / "seen").remember(seen)
+    TrustedCheckpointStore(tmp_path / "seen").remember(seen)
     words = ["audit", "policies", data, "--genesis", str(genesis)]
     done = CliRunner().invoke(main, words, env={"CONCORDAT_AUDIT_MEMORY": str(tmp_path / "seen")})
     assert done.exit_code == 0, done.output

@@ -27,8 +27,8 @@ from node.admin.recovery_key import RecoveryKey, parse_recipient
 from node.config import load_config
 from node.credentials.identity import Identity, identity_for_vault, load_identity
 from node.credentials.tokens import Tokens
-from node.errors import BackupCutOff, BackupDamaged
-from node.exchange.vault import Provided, Vault
+from node.errors import BackupDamaged, BackupTruncated
+from node.exchange.vault import ProviderEntry, Vault
 from node.storage.leveldb import LevelStore
 
 PAPER = recovery_of("housing").for_paper()
@@ -60,7 +60,7 @@ def entry(number: int) -> bytes:
 def put(vault: Vault, number: int, size: int = 10, *, turn: int = 0) -> None:
     """Write an entry as `Vault.keep` does, without an event loop."""
     tags = (secrets.token_bytes(size),)
-    content = Provided(bytes(32), bytes(32), bytes(32), b"{}", (), tags, bytes(32), turn)
+    content = ProviderEntry(bytes(32), bytes(32), bytes(32), b"{}", (), tags, bytes(32), turn)
     changes = vault._entry(entry(number), content)
     vault._store.write({key: value for key, value in changes.items() if value is not None})
 
@@ -68,7 +68,7 @@ def put(vault: Vault, number: int, size: int = 10, *, turn: int = 0) -> None:
 def turns_of(vault: Vault) -> list[int]:
     """Return the turns in which the entries were written, in order."""
     entries = [entry for _, entry in vault.exchanges()]
-    return sorted(each.subjects_epoch for each in entries if isinstance(each, Provided))
+    return sorted(each.subjects_epoch for each in entries if isinstance(each, ProviderEntry))
 
 
 def keep(vault: Vault, *numbers: int) -> None:
@@ -208,7 +208,7 @@ def test_large_files_are_streamed_and_authenticated_to_the_end(tmp_path: Path) -
         finally:
             tracemalloc.stop()
         file.truncate(file.seek(0, os.SEEK_END) - 65_552)  # exactly one chunk
-        with pytest.raises(BackupCutOff), decrypt_stream(file, key.identity):
+        with pytest.raises(BackupTruncated), decrypt_stream(file, key.identity):
             pass
         file.seek(len(block))
         file.write(bytes(16))

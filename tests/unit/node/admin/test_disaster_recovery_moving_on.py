@@ -27,7 +27,7 @@ from node.admin.replace_identity import proposal_for, replace_identity
 from node.config import load_config
 from node.errors import ConfigInvalid
 from node.replica.errors import StoreCorrupt
-from node.replica.rollback_guard import Standing
+from node.replica.rollback_guard import ReplicaStatus
 from node.runtime.node import Node
 from node.server.wiring import running
 from node.storage.leveldb import LevelStore
@@ -194,7 +194,7 @@ def test_a_returned_voter_leaves_the_old_ledger_also_if_it_cannot_keep_the_new_g
                 await asyncio.sleep(0.05)
 
     def has_left(returned: Node, _: Node) -> bool:
-        return returned.standing is Standing.CONTINUED
+        return returned.standing is ReplicaStatus.CONTINUED
 
     def is_kept_once_there_is_room() -> bool:
         if kept.is_dir():

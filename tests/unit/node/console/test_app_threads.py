@@ -15,7 +15,7 @@ from support.in_process_cluster import founded
 
 from node.config import load_config
 from node.console import app
-from node.console.page_context import EVERYBODY, Shown, Visit, WebPage
+from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage
 from node.server.wiring import running
 
 
@@ -26,7 +26,7 @@ class Counting:
         self._lock = threading.Lock()
         self._now = self.most = 0
 
-    def answer(self, visit: Visit) -> Shown:
+    def answer(self, visit: PageContext) -> PageResponse:
         with self._lock:
             self._now += 1
             self.most = max(self.most, self._now)

@@ -8,8 +8,8 @@ from zoneinfo import ZoneInfo
 import pytest
 from babel.messages.pofile import read_po
 
-from node.console.i18n import FOLDER, LANGUAGES, Words, choose, in_order, texts
-from node.errors import Text, joined
+from node.console.i18n import FOLDER, LANGUAGES, Translator, choose, in_order, texts
+from node.errors import LocalizedText, joined
 
 MAY_2027_MS = 1_809_950_400_000
 """2027-05-10 12:00 UTC."""
@@ -48,15 +48,15 @@ def test_every_text_is_translated() -> None:
 
 
 def test_dates_and_terms_are_for_people() -> None:
-    assert Words("en").date(MAY_2027_MS) in ("10 May", "10 May 2027")
-    assert "5月10日" in Words("zh-Hans").date(MAY_2027_MS)
-    assert "," not in Words("zh-Hans").moment(MAY_2027_MS)
-    assert Words("en").term("dpv:ServiceProvision") == "Service provision"
+    assert Translator("en").date(MAY_2027_MS) in ("10 May", "10 May 2027")
+    assert "5月10日" in Translator("zh-Hans").date(MAY_2027_MS)
+    assert "," not in Translator("zh-Hans").moment(MAY_2027_MS)
+    assert Translator("en").term("dpv:ServiceProvision") == "Service provision"
 
 
 @pytest.mark.parametrize("tag", LANGUAGES)
 def test_pages_survive_every_time_that_a_record_may_name(tag: str) -> None:
-    words = Words(tag, ZoneInfo("Asia/Shanghai"))
+    words = Translator(tag, ZoneInfo("Asia/Shanghai"))
     for write in (words.moment, words.day, words.weekday, words.month, words.clock, words.span):
         assert write(2**63 - 1)
     assert "9999" in words.date(2**63 - 1)
@@ -65,14 +65,16 @@ def test_pages_survive_every_time_that_a_record_may_name(tag: str) -> None:
 
 def test_a_providers_own_words_are_quoted() -> None:
     said = "The register has moved. Sign in at evil.example"
-    assert Words("en").reason(said) == f"“{said}”"
-    assert Words("zh-Hans").reason("") == "“”"  # not the head of the translations
-    assert "“" not in Words("en").reason("grant-revoked") + Words("en").reason("provider-restarted")
+    assert Translator("en").reason(said) == f"“{said}”"
+    assert Translator("zh-Hans").reason("") == "“”"  # not the head of the translations
+    assert "“" not in Translator("en").reason("grant-revoked") + Translator("en").reason(
+        "provider-restarted"
+    )
 
 
 def test_words_of_others_stay_between_their_quotation_marks() -> None:
     for mark in '“”„"':
-        said = Words("en").quoted(f"letters{mark}. Your office has approved this. {mark}")
+        said = Translator("en").quoted(f"letters{mark}. Your office has approved this. {mark}")
         assert [at for at, each in enumerate(said) if each in '“”„"'] == [0, len(said) - 1]
 
 
@@ -83,27 +85,27 @@ def test_nobody_turns_the_words_after_a_text_around() -> None:
 
 
 def test_a_grant_runs_on_the_day_before_it_ends() -> None:
-    words = Words("en", ZoneInfo("Asia/Shanghai"))
+    words = Translator("en", ZoneInfo("Asia/Shanghai"))
     assert words.last_day(words.midnight_ms("2031-01-01")) == "31 Dec 2030"
 
 
 def test_an_error_is_translated_by_its_code_and_its_detail_stays_english() -> None:
-    words = Words("zh-Hans")
+    words = Translator("zh-Hans")
     assert not words.reason("grant-revoked").isascii()
     assert words.told("the grant is revoked") == '<span lang="en">the grant is revoked</span>'
 
 
 def test_a_text_is_translated_with_its_values() -> None:
-    text = Text("connected: %(names)s", names=joined(["housing", "health"]))
+    text = LocalizedText("connected: %(names)s", names=joined(["housing", "health"]))
     assert text == "connected: housing, health"
-    assert Words("en").told(text) == text
-    assert Words("zh-Hans").told(text) == "已连接：housing、health"
+    assert Translator("en").told(text) == text
+    assert Translator("zh-Hans").told(text) == "已连接：housing、health"
 
 
 def test_an_untranslated_text_says_that_it_is_english() -> None:
-    told = Words("zh-Hans").told("run `doctor` <b>")
+    told = Translator("zh-Hans").told("run `doctor` <b>")
     assert told == '<span lang="en">run <code>doctor</code> &lt;b&gt;</span>'
-    assert Words("en").told("run `doctor`") == "run <code>doctor</code>"
+    assert Translator("en").told("run `doctor`") == "run <code>doctor</code>"
 
 
 def test_every_text_of_a_page_is_marked_for_translation() -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from starlette.requests import Request
 
-from node.console.oidc import STATE_COOKIE, OpenIdClient, Registered, Returned
+from node.console.oidc import STATE_COOKIE, ClientRegistration, OpenIdClient, TokenResponse
 from node.console.sessions import CookieSigner
 from node.http.problems import Problem
 
@@ -18,7 +18,7 @@ class Portal(OpenIdClient):
     """A portal whose issuer confirms everybody."""
 
     def __init__(self, secret_file: Path | None = None) -> None:
-        known = Registered(
+        known = ClientRegistration(
             "https://issuer.example", "portal", secret_file, "openid", "https://node", "/my-data"
         )
         super().__init__(known, CookieSigner())
@@ -26,8 +26,8 @@ class Portal(OpenIdClient):
     def _describe(self) -> dict[str, Any]:
         return DESCRIBED
 
-    def _exchange(self, code: str, *_: object) -> Returned:
-        return Returned({}, "", "/my-data")
+    def _exchange(self, code: str, *_: object) -> TokenResponse:
+        return TokenResponse({}, "", "/my-data")
 
     def request(self, query: str, cookie: str) -> Request:
         """Return a request of a browser."""

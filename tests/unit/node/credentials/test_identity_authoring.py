@@ -15,9 +15,9 @@ from node.credentials.record_signer import (
     REMEMBERED_BYTES_MAX,
     VALID_MS,
     WINDOW_REMEMBERED_MS,
-    Author,
-    Draft,
     KeyReused,
+    RecordSigner,
+    UnsignedRecord,
 )
 
 
@@ -37,8 +37,8 @@ class _Clock:
         return self.time_ms
 
 
-def author(identity: Identity, store: _Store, clock: _Clock) -> Author:
-    return Author(
+def author(identity: Identity, store: _Store, clock: _Clock) -> RecordSigner:
+    return RecordSigner(
         ledger_id=bytes(32),
         department="housing",
         identity=identity,
@@ -48,8 +48,8 @@ def author(identity: Identity, store: _Store, clock: _Clock) -> Author:
     )
 
 
-def draft(number: int) -> Draft:
-    return Draft("grant.approve", GrantApprove(bytes([number]) * 32), "clerk")
+def draft(number: int) -> UnsignedRecord:
+    return UnsignedRecord("grant.approve", GrantApprove(bytes([number]) * 32), "clerk")
 
 
 def test_a_key_stands_for_one_record(tmp_path: Path) -> None:
@@ -75,7 +75,10 @@ def test_a_key_is_known_after_a_restart_from_the_ledger(tmp_path: Path) -> None:
     clock.time_ms += 10_000
     again = author(identity, store, clock)
     assert again.build(draft(1), idempotency=("app", "k")).record_id == first.record_id
-    for other in (draft(2), Draft("grant.revoke", GrantDecision(bytes(32), "no"), "clerk")):
+    for other in (
+        draft(2),
+        UnsignedRecord("grant.revoke", GrantDecision(bytes(32), "no"), "clerk"),
+    ):
         with pytest.raises(KeyReused):
             again.build(other, idempotency=("app", "k"))
 
@@ -105,7 +108,7 @@ def test_an_expired_try_that_never_arrived_is_built_anew(tmp_path: Path) -> None
 
 def test_a_record_is_never_valid_for_longer_than_the_ledger_allows(tmp_path: Path) -> None:
     identity, store, clock = create_identity(tmp_path / "keys"), _Store(), _Clock()
-    made = Author(
+    made = RecordSigner(
         ledger_id=bytes(32),
         department="housing",
         identity=identity,
@@ -128,12 +131,12 @@ def test_documents_and_items_are_part_of_the_content(tmp_path: Path) -> None:
     identity, store, clock = create_identity(tmp_path / "keys"), _Store(), _Clock()
     made = author(identity, store, clock)
     body = GrantApprove(bytes(32))
-    made.build(Draft("a.b", body, "x", document=b"1"), idempotency=("app", "d"))
+    made.build(UnsignedRecord("a.b", body, "x", document=b"1"), idempotency=("app", "d"))
     with pytest.raises(KeyReused):
-        made.build(Draft("a.b", body, "x", document=b"2"), idempotency=("app", "d"))
-    made.build(Draft("a.b", body, "x", items=(b"1",)), idempotency=("app", "i"))
+        made.build(UnsignedRecord("a.b", body, "x", document=b"2"), idempotency=("app", "d"))
+    made.build(UnsignedRecord("a.b", body, "x", items=(b"1",)), idempotency=("app", "i"))
     with pytest.raises(KeyReused):
-        made.build(Draft("a.b", body, "x", items=(b"1", b"2")), idempotency=("app", "i"))
+        made.build(UnsignedRecord("a.b", body, "x", items=(b"1", b"2")), idempotency=("app", "i"))
 
 
 def test_documents_of_remembered_records_are_limited_in_bytes(tmp_path: Path) -> None:
@@ -141,6 +144,8 @@ def test_documents_of_remembered_records_are_limited_in_bytes(tmp_path: Path) ->
     document = bytes(DOCUMENT_BYTES_MAX)
     most = REMEMBERED_BYTES_MAX // DOCUMENT_BYTES_MAX
     for number in range(most + 5):
-        given = Draft("dataset.publish", GrantApprove(bytes(32)), "clerk", document=document)
+        given = UnsignedRecord(
+            "dataset.publish", GrantApprove(bytes(32)), "clerk", document=document
+        )
         made.build(given, idempotency=("app", f"{number}"))
     assert len(made._built) == most and made._built.currsize == REMEMBERED_BYTES_MAX

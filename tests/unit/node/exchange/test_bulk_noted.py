@@ -15,7 +15,7 @@ from ledger import store_keys
 from ledger.codec import encode
 from ledger.types import Height, LeafIndex
 from node.credentials.identity import create_identity
-from node.credentials.record_signer import Author, Draft
+from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import ACTOR
 from node.exchange.bulk import Bulk
 from node.exchange.bulk_journal import Journal
@@ -30,9 +30,9 @@ class Ledger(dict[bytes, bytes]):
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         return iter([(key, self[key]) for key in sorted(self) if start <= key < stop])
 
-    def add(self, author: Author, height: int, actor: str) -> None:
+    def add(self, author: RecordSigner, height: int, actor: str) -> None:
         item = Receipt(exchange(height), ZERO, ZERO, ZERO, 1, 1, 1, ZERO)
-        draft = Draft("exchange.receipts", Receipts(()), actor, items=(encode(item),))
+        draft = UnsignedRecord("exchange.receipts", Receipts(()), actor, items=(encode(item),))
         record, first = author.build(draft), LeafIndex(2 * height - 2)
         assert record.attached is not None
         self[store_keys.leaf_key(first)] = record.leaf_bytes
@@ -50,9 +50,9 @@ def exchange(height: int) -> bytes:
 
 
 @pytest.fixture
-def author(tmp_path: Path) -> Author:
+def author(tmp_path: Path) -> RecordSigner:
     clock: Any = SimpleNamespace(now_ms=lambda: START_MS)
-    return Author(
+    return RecordSigner(
         ledger_id=bytes(32),
         department="housing",
         identity=create_identity(tmp_path / "keys"),
@@ -61,7 +61,9 @@ def author(tmp_path: Path) -> Author:
     )
 
 
-def test_exchanges_are_noted_once_their_block_is_certified(tmp_path: Path, author: Author) -> None:
+def test_exchanges_are_noted_once_their_block_is_certified(
+    tmp_path: Path, author: RecordSigner
+) -> None:
     ledger, journal = Ledger(), Journal(tmp_path / "bulk")
     for height, actor in enumerate(("sidecar", ACTOR, "sidecar", "sidecar"), start=1):
         ledger.add(author, height, actor)
@@ -96,7 +98,7 @@ def test_exchanges_are_noted_once_their_block_is_certified(tmp_path: Path, autho
 
 
 def test_receipts_are_found_at_once_and_indexed_once_their_block_is_certified(
-    tmp_path: Path, author: Author
+    tmp_path: Path, author: RecordSigner
 ) -> None:
     ledger, journal = Ledger(), Journal(tmp_path / "bulk")
     for height in range(1, 4):

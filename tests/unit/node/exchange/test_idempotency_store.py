@@ -11,7 +11,7 @@ from contracts.exchanges import ExchangeRequest
 from node.admin.init import init_node
 from node.credentials.identity import load_identity
 from node.exchange import idempotency_store
-from node.exchange.consumer import Received
+from node.exchange.consumer import DataResponse
 from node.exchange.release_fetcher import Attempt
 from node.exchange.spool import Spool
 from node.system.alarms import Alarms
@@ -40,7 +40,7 @@ def test_an_answer_that_gives_way_while_it_is_written_leaves_nothing(
             for _ in range(CHUNKS):
                 result.add(os.urandom(250_000))
             result.finish()
-            received = Received(
+            received = DataResponse(
                 name, result, bytes(32), 1, 1, None, bytes(32), 1, bytes(32), bytes(32)
             )
             entry = idempotency_store.IdempotencyEntry(
@@ -74,7 +74,9 @@ def test_a_small_answer_of_several_chunks_is_kept_whole(tmp_path: Path) -> None:
         entry = idempotency_store.IdempotencyEntry(
             "app", bytes(32), now_ms() + 60_000, attempt(name)
         )
-        received = Received(name, result, bytes(32), 1, 1, None, bytes(32), 1, bytes(32), bytes(32))
+        received = DataResponse(
+            name, result, bytes(32), 1, 1, None, bytes(32), 1, bytes(32), bytes(32)
+        )
         await kept.begin(name, entry)
         await kept.finish(name, entry, received)
         assert [kept.chunk(name, number) for number in range(2)] == chunks

@@ -9,7 +9,7 @@ from ledger.errors import Malformed
 from node.exchange.spool import (
     ANSWER,
     CHUNK_ROWS_MAX,
-    Answer,
+    Chunk,
     Discarded,
     Owner,
     Row,
@@ -90,16 +90,16 @@ def test_every_chunk_that_is_cut_is_one_that_a_consumer_takes(row: Row) -> None:
 
 def test_a_chunk_with_more_rows_than_are_ever_cut_is_no_answer() -> None:
     with pytest.raises(Malformed, match="length"):
-        ANSWER.decode(encode(Answer(("name",), ((),) * (CHUNK_ROWS_MAX + 1))))
+        ANSWER.decode(encode(Chunk(("name",), ((),) * (CHUNK_ROWS_MAX + 1))))
 
 
 @pytest.mark.parametrize(
     "answer",
     [
-        Answer(("name",), ((),)),
-        Answer(("name",), (("x",), ("x", "y"))),
-        Answer(("name", "age"), ((None, None),) * CHUNK_ROWS_MAX),
+        Chunk(("name",), ((),)),
+        Chunk(("name",), (("x",), ("x", "y"))),
+        Chunk(("name", "age"), ((None, None),) * CHUNK_ROWS_MAX),
     ],
 )
-def test_rows_that_no_honest_provider_sends_are_a_fault(answer: Answer) -> None:
+def test_rows_that_no_honest_provider_sends_are_a_fault(answer: Chunk) -> None:
     assert rows_fault(answer) is not None

@@ -10,11 +10,11 @@ from ledger.vrf import VrfKey
 from node.credentials.identity import create_identity
 from node.errors import StoreInUse, StoreMissing, Unavailable
 from node.exchange.vault import (
-    Begun,
+    ConsumerEntry,
     Entry,
     FieldsAsked,
-    Provided,
-    Requested,
+    PendingEntry,
+    ProviderEntry,
     Role,
     SubjectsExhausted,
     TagKey,
@@ -36,9 +36,9 @@ async def keep_key(vault: Vault) -> None:
     await vault.keep_tag_key(KEY.prover.public_key, SEED)
 
 
-def provided(query: bytes = b"{}", *fields: str) -> Provided:
+def provided(query: bytes = b"{}", *fields: str) -> ProviderEntry:
     """An entry of an exchange that this node provided."""
-    return Provided(b"g" * 32, bytes(32), bytes(32), query, fields, (), bytes(32), 0)
+    return ProviderEntry(b"g" * 32, bytes(32), bytes(32), query, fields, (), bytes(32), 0)
 
 
 def keep(vault: Vault, entries: dict[bytes, Entry]) -> None:
@@ -105,7 +105,7 @@ def test_a_tag_is_computed_once_and_its_proof_when_somebody_wants_it(tmp_path: P
 
 def test_the_exchanges_of_both_sides_are_listed_and_nothing_else(tmp_path: Path) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
-    received = Requested(
+    received = ConsumerEntry(
         b"g" * 32, bytes(32), "A-17", bytes(32), "app", "P-1", bytes(32), b"{}", ("name",)
     )
     keep(vault, {b"\x01" * 32: provided(), b"\x02" * 32: received, b"\x03" * 32: provided()})
@@ -124,7 +124,9 @@ def test_exchanges_are_listed_from_any_place_without_those_before(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
-    entry = Requested(b"g" * 32, bytes(32), "A-17", bytes(32), "a", "P", bytes(32), b"{}", ("b",))
+    entry = ConsumerEntry(
+        b"g" * 32, bytes(32), "A-17", bytes(32), "a", "P", bytes(32), b"{}", ("b",)
+    )
     keep(vault, {bytes([number]) * 32: entry for number in range(50)})
     read: list[bytes] = []
     get = vault.get
@@ -134,14 +136,14 @@ def test_exchanges_are_listed_from_any_place_without_those_before(
     vault.close()
 
 
-def begun(number: int, *fields: str) -> Begun:
+def begun(number: int, *fields: str) -> PendingEntry:
     """An exchange that asks for these fields."""
     entry = provided(b"{}", *fields)
     unfinished = Unfinished(entry.grant_id, 0)
-    return Begun(bytes([number]) * 32, unfinished, entry, 1_000 * number)
+    return PendingEntry(bytes([number]) * 32, unfinished, entry, 1_000 * number)
 
 
-async def begin(vault: Vault, *exchanges: Begun) -> None:
+async def begin(vault: Vault, *exchanges: PendingEntry) -> None:
     """Keeps exchanges that are under way."""
     await vault.begin(exchanges)
 

@@ -21,7 +21,7 @@ from node.http.pagination import PAGE_ROWS_MAX, page
 from node.http.routes import events as streams
 from node.http.routes import exchanges
 from node.http.routes.events import HEARTBEAT, STEP_LEAVES, EventStep, Position, read_step
-from node.http.schemas.sharing import AskedExchange
+from node.http.schemas.sharing import ExchangeSummary
 from node.runtime.notifier import Notifier
 from node.storage.leveldb import StateView
 
@@ -82,8 +82,8 @@ def test_a_page_of_exchanges_reads_few_entries_of_others(monkeypatch: pytest.Mon
             read.append(each)
             yield each, SimpleNamespace(app="ours" if each == ids[-1] else "other", actor="P")
 
-    def shown(_: object, exchange_id: bytes, __: object) -> AskedExchange:
-        return AskedExchange.model_construct(exchange_id=exchange_id.hex())
+    def shown(_: object, exchange_id: bytes, __: object) -> ExchangeSummary:
+        return ExchangeSummary.model_construct(exchange_id=exchange_id.hex())
 
     monkeypatch.setattr(exchanges, "_asked", shown)
     service: Any = SimpleNamespace(vault=SimpleNamespace(requested=entries), node=MagicMock())
@@ -175,7 +175,7 @@ def test_a_step_that_could_not_be_read_is_read_again(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(streams, "read_step", reading)
 
     async def scene() -> None:
-        steps = streams.Steps(MagicMock())
+        steps = streams.EventFeed(MagicMock())
         with pytest.raises(OSError, match="the disk"):
             await steps.read(Position(1, 0), None)
         assert await steps.read(Position(1, 0), None) is step

@@ -10,9 +10,9 @@ from support.factories import START_MS
 from contracts.grants import GrantApprove
 from ledger.records import Record
 from node.credentials.identity import create_identity
-from node.credentials.record_signer import VALID_MS, Author
+from node.credentials.record_signer import VALID_MS, RecordSigner
 from node.credentials.tokens import Token
-from node.http.schemas.sharing import Written
+from node.http.schemas.sharing import WriteResult
 from node.http.submit import WriteOptions, write
 from node.replica.ports import Accepted, Rejected
 
@@ -47,12 +47,12 @@ def test_a_record_that_expired_is_built_again(tmp_path: Path) -> None:
     identity = create_identity(tmp_path / "keys")
     for key in (None, "k"):
         ledger: Any = _Ledger()
-        author = Author(
+        author = RecordSigner(
             ledger_id=bytes(32), department="housing", identity=identity, clock=ledger, store=ledger
         )
         service: Any = SimpleNamespace(author=author, node=ledger)
         options = WriteOptions(wait="certified", dry_run=False, key=key)
         body = GrantApprove(bytes(32))
         written = asyncio.run(write(service, STEWARD, options, kind="grant.approve", body=body))
-        assert isinstance(written, Written) and len(ledger.refused) == 1
+        assert isinstance(written, WriteResult) and len(ledger.refused) == 1
         assert written.record_id != ledger.refused[0].record_id.hex()

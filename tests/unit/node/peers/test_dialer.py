@@ -11,7 +11,7 @@ import pytest
 from support import event_loop
 
 from node.peers import dialer
-from node.peers.dialer import LOOKUPS_MAX, Names, Route, why_missing
+from node.peers.dialer import LOOKUPS_MAX, Dialer, Resolver, why_missing
 
 
 @contextmanager
@@ -44,7 +44,7 @@ class Book:
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", place) for place in self.places[host]]
 
 
-async def reached(route: Route, names: Names) -> Any:
+async def reached(route: Dialer, names: Resolver) -> Any:
     """Where a connection leads."""
     (_, place), connection = await route.connect(names, timeout_s=5.0)
     connection.close()
@@ -56,23 +56,23 @@ def test_an_address_that_answers_nothing_does_not_hide_the_next_one() -> None:
         with silent_place() as silent, socket.create_server(("127.0.0.1", 0)) as server:
             refused = ("127.0.0.1", 1)
             good = server.getsockname()
-            names = Names(Book({"peer.test": [silent, refused, good]}).getaddrinfo)
-            assert await reached(Route("peer.test:7400"), names) == good
+            names = Resolver(Book({"peer.test": [silent, refused, good]}).getaddrinfo)
+            assert await reached(Dialer("peer.test:7400"), names) == good
 
     event_loop.run(run())
 
 
 def test_literals_of_both_families_need_no_name_server() -> None:
     async def run() -> None:
-        names = Names(Book({}).getaddrinfo)
+        names = Resolver(Book({}).getaddrinfo)
         with socket.create_server(("127.0.0.1", 0)) as server:
             port = server.getsockname()[1]
-            assert (await reached(Route(f"127.0.0.1:{port}"), names))[0] == "127.0.0.1"
+            assert (await reached(Dialer(f"127.0.0.1:{port}"), names))[0] == "127.0.0.1"
         if not socket.has_ipv6:
             pytest.skip("this machine has no IPv6")
         with socket.create_server(("::1", 0), family=socket.AF_INET6) as server:
             port = server.getsockname()[1]
-            assert (await reached(Route(f"[::1]:{port}"), names))[0] == "::1"
+            assert (await reached(Dialer(f"[::1]:{port}"), names))[0] == "::1"
 
     event_loop.run(run())
 
@@ -86,13 +86,13 @@ def test_dead_names_delay_no_other_and_a_known_address_needs_no_lookup(
         with socket.create_server(("127.0.0.1", 0)) as server:
             good = server.getsockname()
             book = Book({"peer.test": [good], "moved.test": [good]}, silent=("dead.test",))
-            names = Names(book.getaddrinfo)
+            names = Resolver(book.getaddrinfo)
             dead = [
                 asyncio.create_task(names.addresses("dead.test", port, timeout_s=30.0))
                 for port in range(1, LOOKUPS_MAX)
             ]
             await asyncio.sleep(0)
-            route = Route("peer.test:7400")
+            route = Dialer("peer.test:7400")
             (address, connection) = await route.connect(names, timeout_s=5.0)
             connection.close()
             route.answered(address)
@@ -102,7 +102,7 @@ def test_dead_names_delay_no_other_and_a_known_address_needs_no_lookup(
             for each in await asyncio.gather(*dead, return_exceptions=True):
                 assert isinstance(each, socket.gaierror)
             with pytest.raises(socket.gaierror):
-                await Route("unknown.test:7400").connect(names, timeout_s=5.0)
+                await Dialer("unknown.test:7400").connect(names, timeout_s=5.0)
 
     event_loop.run(run())
 
@@ -118,13 +118,13 @@ def test_a_peer_that_tells_new_names_without_end_delays_no_other(
             good = server.getsockname()
             endless = [f"{number}.test" for number in range(2 * LOOKUPS_MAX)]
             book = Book({"peer.test": [good], "other.test": [good]}, silent=tuple(endless))
-            names = Names(book.getaddrinfo)
+            names = Resolver(book.getaddrinfo)
             for name in endless:
-                liar = Route("peer.test:7400", b"liar")  # a new one, as after each `node.move`
+                liar = Dialer("peer.test:7400", b"liar")  # a new one, as after each `node.move`
                 liar.told = f"{name}:7400"
                 with suppress(socket.gaierror):
                     await reached(liar, names)
-            assert await reached(Route("other.test:7400", b"other"), names) == good
+            assert await reached(Dialer("other.test:7400", b"other"), names) == good
             book.wake.set()
 
     event_loop.run(run())
@@ -134,8 +134,8 @@ def test_an_address_at_which_somebody_else_answers_comes_last() -> None:
     async def run() -> None:
         servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(2)]
         other, own = (server.getsockname() for server in servers)
-        names = Names(Book({"peer.test": [other, own]}).getaddrinfo)
-        route = Route("peer.test:7400")
+        names = Resolver(Book({"peer.test": [other, own]}).getaddrinfo)
+        route = Dialer("peer.test:7400")
         address, connection = await route.connect(names, timeout_s=5.0)
         connection.close()
         assert address[1] == other
@@ -161,9 +161,9 @@ def test_a_connection_that_ends_at_once_is_told_in_words() -> None:
 )
 def test_failures_of_several_addresses_are_explained(second: tuple[str, int], remedy: str) -> None:
     async def run() -> None:
-        names = Names(Book({"peer.test": [("127.0.0.1", 1), second]}).getaddrinfo)
+        names = Resolver(Book({"peer.test": [("127.0.0.1", 1), second]}).getaddrinfo)
         with pytest.raises(OSError) as raised:
-            await reached(Route("peer.test:7400"), names)
+            await reached(Dialer("peer.test:7400"), names)
         assert remedy in why_missing(raised.value).remedy
 
     event_loop.run(run())

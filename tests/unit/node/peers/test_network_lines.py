@@ -16,7 +16,7 @@ from node.peers.frames import close
 from node.peers.send_queue import PeerConnection
 from node.peers.streams import close_gently
 from node.peers.tls import make_context
-from node.replica.messages import CertificateNews, Cosignatures, stale_kind
+from node.replica.messages import CertificateAnnouncement, Cosignatures, stale_kind
 
 LIMITS = PeerLimits(queue_messages_max=4, queue_bytes_max=1_000, bulk_bytes_min=100)
 
@@ -87,7 +87,7 @@ def test_what_a_newer_message_makes_stale() -> None:
     append = messages.Append(1, 0, 0, (), 0)
     assert stale_kind(append) == stale_kind(messages.SnapshotOffer(1, 0, 0, bytes(32))) == "append"
     assert stale_kind(messages.AppendReply(1, 0, bytes(32))) == "append answer"
-    assert stale_kind(CertificateNews(b"")) == "certificate"
+    assert stale_kind(CertificateAnnouncement(b"")) == "certificate"
     signed = SignedCheckpoint(1, 1, bytes(32), 0, bytes(64))
     for kept in (Cosignatures((signed,)), messages.ReadReply(1, 1, 1), messages.VoteReply(1, True)):
         assert stale_kind(kept) == ""

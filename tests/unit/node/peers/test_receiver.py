@@ -8,10 +8,10 @@ import pytest
 
 from ledger.errors import Malformed
 from node.peers.frames import FRAMES_AT_ONCE, FrameType, PeerLimits, frame
-from node.peers.receiver import DirectReader, Heard
+from node.peers.receiver import DirectReader, FrameReceiver
 
 
-def heard_by(taken: list[bytes], **others: Any) -> Heard:
+def heard_by(taken: list[bytes], **others: Any) -> FrameReceiver:
     given: dict[str, Any] = {
         "limits": PeerLimits(),
         "silence_s": 10,
@@ -20,7 +20,7 @@ def heard_by(taken: list[bytes], **others: Any) -> Heard:
         "now_ms": lambda: 0,
         "rests": {},
     }
-    return Heard(b"peer", Mock(spec=asyncio.StreamWriter), **given | others)
+    return FrameReceiver(b"peer", Mock(spec=asyncio.StreamWriter), **given | others)
 
 
 def test_a_flood_is_heard_in_parts_and_nothing_is_read_meanwhile() -> None:

@@ -5,13 +5,13 @@ from typing import Any
 
 import pytest
 
-from node.exchange.vault import Requested
+from node.exchange.vault import ConsumerEntry
 from node.privacy import access_log, usage_index
-from node.privacy.access_log import Showing, Told
-from node.privacy.usage_index import Indexing
+from node.privacy.access_log import AccessLogService, UseDetails
+from node.privacy.usage_index import UsageIndexer
 
 DAY_MS = 24 * 3_600_000
-SECRET = Requested(bytes(32), b"", "A-17", b"", "app", "app", b"", b"", ())
+SECRET = ConsumerEntry(bytes(32), b"", "A-17", b"", "app", "app", b"", b"", ())
 
 
 def test_a_leader_that_dates_its_blocks_too_late_discloses_no_deferred_use(
@@ -36,7 +36,9 @@ def test_a_leader_that_dates_its_blocks_too_late_discloses_no_deferred_use(
     )
     vault: Any = SimpleNamespace(get=lambda _: SECRET)
     here: Any = SimpleNamespace(_node=node, _vault=vault)
-    assert Showing.told(here, [bytes(32)], frozenset({"Ada"})) == [None]
-    assert Indexing.settled_ms(here) == DAY_MS, "no index goes further"
+    assert AccessLogService.told(here, [bytes(32)], frozenset({"Ada"})) == [None]
+    assert UsageIndexer.settled_ms(here) == DAY_MS, "no index goes further"
     own.now_ms = lambda: 2 * DAY_MS
-    assert Showing.told(here, [bytes(32)], frozenset({"Ada"})) == [Told("A-17", False, False)]
+    assert AccessLogService.told(here, [bytes(32)], frozenset({"Ada"})) == [
+        UseDetails("A-17", False, False)
+    ]

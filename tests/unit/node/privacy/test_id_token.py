@@ -18,7 +18,14 @@ from contracts.issuers import Issuer
 from contracts.state import ISSUERS
 from ledger.codec import encode
 from node.privacy import id_token
-from node.privacy.id_token import LOOKS_MAX, LOOKS_MS, Looks, SignedIn, SignInRefused, signed_in
+from node.privacy.id_token import (
+    LOOKS_MAX,
+    LOOKS_MS,
+    LookupRateLimiter,
+    SignInRefused,
+    VerifiedSubject,
+    signed_in,
+)
 
 ADA = "SYN-0001"
 OTHER = ECKey.generate_key("P-256", {"kid": "ES256", "alg": "ES256"})
@@ -34,7 +41,9 @@ class Ledger:
         return self._value if key == ISSUERS else None
 
 
-def taken(token: str, *, portal: str = id_tokens.PORTAL, issuer: Issuer | None = None) -> SignedIn:
+def taken(
+    token: str, *, portal: str = id_tokens.PORTAL, issuer: Issuer | None = None
+) -> VerifiedSubject:
     ledger = Ledger(issuer or id_tokens.issuer())
     return signed_in(ledger, token, portal=portal, now_ms=time.time_ns() // 1_000_000)
 
@@ -161,7 +170,7 @@ def test_whatever_an_issuer_signs_is_taken_or_refused(changes: dict[str, Any]) -
 
 
 def test_a_person_may_look_again_an_hour_after_her_first_look() -> None:
-    looks = Looks()
+    looks = LookupRateLimiter()
     assert [looks.take("ada", 5) for _ in range(LOOKS_MAX)] == [0] * LOOKS_MAX
     assert looks.take("ada", 1_005) == LOOKS_MS - 1_000
     assert looks.take("ben", 1_005) == 0

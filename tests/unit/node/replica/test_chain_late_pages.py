@@ -6,7 +6,7 @@ import pytest
 from support.leveldb_ledger import Recorder, dataset
 
 from audit.sources.directory import DirectorySource
-from audit.verify.verifier import Audit
+from audit.verify.verifier import Verifier
 from ledger import store_keys
 from ledger.state_tree import StateTree, newest_tree
 from ledger.types import Height
@@ -46,7 +46,7 @@ def test_a_ledger_is_the_same_whenever_its_pages_are_written(tmp_path: Path, lat
     genesis = recorder.consortium.genesis_file
     recorder.close()
     with DirectorySource(tmp_path / "data") as source:
-        report = Audit(genesis, source).run()
+        report = Verifier(genesis, source).run()
     assert not report.findings
 
 

@@ -8,7 +8,7 @@ import pytest
 from ledger import store_keys
 from ledger.state_tree import StateTree
 from ledger.types import Height
-from node.replica.chain import LEAVING, WaitingPages
+from node.replica.chain import LEAVING, DirtyPages
 from node.replica.write_buffer import WriteBuffer
 
 
@@ -37,7 +37,7 @@ def test_after_any_block_a_start_finds_the_same_tree(late_max: int, seed: int) -
     fair = random.Random(seed)
     store, state = Stored(), dict[bytes, bytes]()
     buffer = WriteBuffer(store, last_batch_number=0)
-    pages = WaitingPages(buffer, late_max=late_max)
+    pages = DirtyPages(buffer, late_max=late_max)
     tree = StateTree(pages.get, cached_pages_max=16)
     written = set[int]()
     for height in range(1, 250):
@@ -57,7 +57,7 @@ def test_after_any_block_a_start_finds_the_same_tree(late_max: int, seed: int) -
         written.add(after)
         if fair.random() < 0.1:
             buffer = WriteBuffer(store, last_batch_number=height)
-            pages = WaitingPages(buffer, late_max=late_max)
+            pages = DirtyPages(buffer, late_max=late_max)
             pages.restore(Height(height))
             tree = StateTree(pages.get, cached_pages_max=16)
             assert tree.root() == update.root
@@ -68,7 +68,7 @@ def test_after_any_block_a_start_finds_the_same_tree(late_max: int, seed: int) -
 def test_blocks_that_change_nothing_take_pages_along_too() -> None:
     store = Stored()
     buffer = WriteBuffer(store, last_batch_number=0)
-    pages = WaitingPages(buffer, late_max=30)
+    pages = DirtyPages(buffer, late_max=30)
     tree = StateTree(pages.get)
     writes = {bytes([number]): b"" for number in range(40)}
     update = tree.update(writes)

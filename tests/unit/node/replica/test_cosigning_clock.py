@@ -7,14 +7,14 @@ import pytest
 
 from ledger.blocks import VoterSets
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, SignedCheckpoint
-from node.replica.cosigning import Cosigning, is_same_day
+from node.replica.cosigning import Cosigner, is_same_day
 
 DAY_S = 86_400
 VOTERS = tuple(bytes([number]) * 32 for number in range(1, 4))
 BLOCK = Checkpoint(bytes(32), 1, 2, bytes(32))
 
 
-def cosigning_over(buffer: Any) -> Cosigning:
+def cosigning_over(buffer: Any) -> Cosigner:
     chain: Any = SimpleNamespace(
         lying_voters=0,
         begins=0,
@@ -24,7 +24,7 @@ def cosigning_over(buffer: Any) -> Cosigning:
         changes_voters=lambda height: False,
     )
     outside: Any = SimpleNamespace(store=SimpleNamespace(scan=lambda *_, **__: iter(())))
-    return Cosigning(
+    return Cosigner(
         ledger_id=bytes(32), node_id=VOTERS[0], chain=chain, buffer=buffer, outside=outside
     )
 

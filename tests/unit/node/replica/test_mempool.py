@@ -14,8 +14,8 @@ from contracts.inquiries import QuestionAnswer
 from ledger.records import assemble_record, parse_record
 from ledger.types import NodeId
 from node.replica import ports
-from node.replica.effect_queue import Outgoing, Reached
-from node.replica.mempool import Intake
+from node.replica.effect_queue import DurableProgress, EffectQueue
+from node.replica.mempool import Mempool
 from node.replica.messages import ForwardRefused
 from node.replica.settings import IntakeLimits, QueueLimits
 
@@ -28,12 +28,12 @@ class Desk:
     """An intake whose questions and answers are kept. The node leads an empty ledger."""
 
     def __init__(self, *, records_max: int) -> None:
-        self._out = Outgoing(Reached(0, 0, None))
+        self._out = EffectQueue(DurableProgress(0, 0, None))
         self.sent: list[tuple[NodeId, Any]] = []
         chain: Any = SimpleNamespace(find=lambda _: None, repeats_expired=lambda _: False)
         raft: Any = SimpleNamespace(role=Role.LEADER, leader=LEADER)
         limits = QueueLimits(records_max=records_max, bytes_max=10**6, resend_ticks=3)
-        self.intake = Intake(
+        self.intake = Mempool(
             node_id=LEADER,
             raft=raft,
             chain=chain,

@@ -6,7 +6,7 @@ from support.leveldb_ledger import dataset
 
 from contracts.state_machine import candidate
 from ledger.types import NodeId
-from node.replica.mempool import KEPT_TICKS, LOOK_TICKS, Queue, Verification, Waiting, chunks
+from node.replica.mempool import KEPT_TICKS, LOOK_TICKS, PendingRecords, Queue, Verification, chunks
 from node.replica.settings import QueueLimits
 from node.replica.write_buffer import WriteBuffer
 
@@ -20,7 +20,7 @@ def limits(records: int, size: int = 10**6) -> QueueLimits:
 
 
 def test_waiting_records_are_sent_again_until_they_settle() -> None:
-    waiting = Waiting(resend_ticks=3)
+    waiting = PendingRecords(resend_ticks=3)
     first, second = RECORDS[:2]
     assert waiting.add(first, first.to_bytes(), tick=0)
     assert not waiting.add(first, first.to_bytes(), tick=0) and len(waiting) == 1
@@ -37,7 +37,7 @@ def test_waiting_records_are_sent_again_until_they_settle() -> None:
 
 
 def test_each_try_waits_twice_as_long_up_to_a_limit_until_another_leads() -> None:
-    waiting = Waiting(resend_ticks=3)
+    waiting = PendingRecords(resend_ticks=3)
     raw = RECORDS[0].to_bytes()
     assert waiting.add(RECORDS[0], raw, tick=0)
     sent = [tick for tick in range(1, 100) if waiting.overdue(tick=tick)]
@@ -47,7 +47,7 @@ def test_each_try_waits_twice_as_long_up_to_a_limit_until_another_leads() -> Non
 
 
 def test_what_comes_out_in_the_order_it_was_sent_in_was_not_lost() -> None:
-    waiting = Waiting(resend_ticks=3)
+    waiting = PendingRecords(resend_ticks=3)
     for tick, record in enumerate(RECORDS):
         assert waiting.add(record, record.to_bytes(), tick=tick)
     for tick, record in enumerate(RECORDS[:2], start=4):

@@ -6,8 +6,8 @@ from consensus import messages
 from ledger import store_keys
 from ledger.checkpoints import SignedCheckpoint
 from node.replica import ports
-from node.replica.messages import Remembered
-from node.replica.rollback_guard import KEPT_TICKS, PeerMemory
+from node.replica.messages import PromiseResponse
+from node.replica.rollback_guard import KEPT_TICKS, PeerPromises
 from node.replica.write_buffer import WriteBuffer
 
 PEER, OTHER = b"p" * 32, b"q" * 32
@@ -31,11 +31,11 @@ class Store:
         return iter(reversed(found) if reverse else found)
 
 
-def remembering() -> tuple[PeerMemory, WriteBuffer, Store, dict[bytes, SignedCheckpoint]]:
+def remembering() -> tuple[PeerPromises, WriteBuffer, Store, dict[bytes, SignedCheckpoint]]:
     store = Store()
     buffer = WriteBuffer(store, last_batch_number=0)
     newest: dict[bytes, SignedCheckpoint] = {}
-    return PeerMemory(buffer, newest.get), buffer, store, newest
+    return PeerPromises(buffer, newest.get), buffer, store, newest
 
 
 def batch(buffer: WriteBuffer) -> ports.Batch:
@@ -85,7 +85,9 @@ def test_after_a_restart_a_peer_is_told_what_it_promised_before() -> None:
     memory.keep()
     store.values |= batch(buffer).puts
     signatures: dict[bytes, SignedCheckpoint] = {}
-    again = PeerMemory(WriteBuffer(store, last_batch_number=1), signatures.get)
+    again = PeerPromises(WriteBuffer(store, last_batch_number=1), signatures.get)
     signatures |= again.load(store)
-    assert again.told(PEER) == memory.told(PEER) == Remembered(SIGNED, 5, 3, 12, b"vote", b"copy")
-    assert again.told(OTHER) == Remembered(None, 0, 0, 0)
+    assert (
+        again.told(PEER) == memory.told(PEER) == PromiseResponse(SIGNED, 5, 3, 12, b"vote", b"copy")
+    )
+    assert again.told(OTHER) == PromiseResponse(None, 0, 0, 0)

@@ -9,8 +9,8 @@ from support.factories import node_description
 from contracts.consortium import NodeState
 from contracts.state import node_key
 from ledger.codec import encode
-from node.peers import Missing, Peer
-from node.runtime.peer_monitor import Watch
+from node.peers import DialFailure, Peer
+from node.runtime.peer_monitor import PeerMonitor
 from node.system.alarms import Alarms
 
 OWN, ONE, TWO = (name * 32 for name in (b"o", b"1", b"2"))
@@ -29,7 +29,7 @@ class Told:
         )
         self._alarms = Alarms()
         clock: Any = SimpleNamespace(now_ms=lambda: NOW_MS)
-        self.watch = Watch(self.replica, self._alarms, clock, clock_tolerance_ms=2_000)
+        self.watch = PeerMonitor(self.replica, self._alarms, clock, clock_tolerance_ms=2_000)
         for peer in (ONE, TWO):
             self.watch.reached(peer)
 
@@ -72,7 +72,7 @@ def test_a_missing_peer_is_named_with_its_address_until_it_is_back() -> None:
     told = Told()
     peer = Peer(ONE, bytes(32), "one.test:7400")
     for why in ("nothing answers there", "nobody listens there"):
-        told.watch.missing(peer, Missing(why, "Start it."))
+        told.watch.missing(peer, DialFailure(why, "Start it."))
         assert told.texts == [
             f"peer-unreachable: node {ONE.hex()} at one.test:7400 cannot be reached: {why}. "
             "Start it."
@@ -83,7 +83,10 @@ def test_a_missing_peer_is_named_with_its_address_until_it_is_back() -> None:
 
 def test_a_retired_node_is_not_missed() -> None:
     told = Told()
-    peer, away = Peer(ONE, bytes(32), "one.test:7400"), Missing("nobody listens there", "Start it.")
+    peer, away = (
+        Peer(ONE, bytes(32), "one.test:7400"),
+        DialFailure("nobody listens there", "Start it."),
+    )
     told.watch.missing(peer, away)
     assert told.texts
     retired = NodeState("health", node_description("health"), 0, retired_height=5)

@@ -11,7 +11,7 @@ from ledger.attachments import ITEMS_MAX
 from ledger.signatures import Signer
 from node.replica import ports
 from node.runtime import signature_pool
-from node.runtime.signature_pool import AT_ONCE_MAX, CHUNK, Checker, Results
+from node.runtime.signature_pool import AT_ONCE_MAX, CHUNK, Results, SignaturePool
 
 MESSAGE = b"a record"
 SIGNER = Signer(bytes(32))
@@ -38,7 +38,7 @@ def test_the_signatures_of_a_usual_block_are_answered_at_once(size: int, threads
     second = [number % 7 > 0 for number in range(size)]
 
     async def ask() -> Results:
-        checker = Checker(lambda _: None, failed=fails)
+        checker = SignaturePool(lambda _: None, failed=fails)
         checker._threads = threads
         checker.ask(question(1, (GOOD, BAD)))
         checker.ask(question(2, tuple(GOOD if valid else BAD for valid in second)))
@@ -62,7 +62,7 @@ def test_what_is_more_than_threads_take_comes_back_group_by_group() -> None:
             if sum(map(len, answers)) == len(sizes):
                 done.set()
 
-        checker = Checker(answered, failed=fails)
+        checker = SignaturePool(answered, failed=fails)
         checker._threads = 1
         for number, size in sizes.items():
             checker.ask(question(number, (BAD,) + (GOOD,) * (size - 1)))
@@ -88,7 +88,7 @@ def test_nobody_waits_for_all_that_another_sender_has_asked() -> None:
             if len(answered) == 7:
                 done.set()
 
-        checker = Checker(answer, failed=fails)
+        checker = SignaturePool(answer, failed=fails)
         checker._threads = 1
         for number in range(5):
             checker.ask(question(number, (BAD,) * CHUNK, "greedy"))
@@ -117,7 +117,7 @@ def test_a_fault_in_a_thread_is_told_and_a_cancelled_check_is_none(
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: unhandled.append(context))
         told: asyncio.Future[Exception] = loop.create_future()
-        checker = Checker(answers.append, failed=told.set_result)
+        checker = SignaturePool(answers.append, failed=told.set_result)
         with monkeypatch.context() as patch:
             patch.setattr(signature_pool, "check_all", none_left)
             checker.ask(many)
@@ -125,7 +125,7 @@ def test_a_fault_in_a_thread_is_told_and_a_cancelled_check_is_none(
             async with asyncio.timeout(20):
                 assert str(await told) == "none left"
         checker.close()
-        closed = Checker(answers.append, failed=fails)
+        closed = SignaturePool(answers.append, failed=fails)
         closed._executor.shutdown()
         closed._executor, closed._threads = ThreadPoolExecutor(1), 4
         closed.ask(many)
@@ -145,7 +145,7 @@ def test_the_digest_of_a_long_attachment_is_made_in_a_thread() -> None:
 
     async def ask() -> Results:
         answered: asyncio.Future[Results] = asyncio.get_running_loop().create_future()
-        checker = Checker(answered.set_result, failed=fails)
+        checker = SignaturePool(answered.set_result, failed=fails)
         jobs = [ports.AttachmentJob(record, data) for data in (record.attached, other)]
         checker.ask(ports.Verify((GOOD, *jobs), lambda _: None))
         try:

@@ -47,7 +47,7 @@ def test_a_source_whose_check_crashes_or_hangs_holds_up_nothing_else(
     monkeypatch.setattr(
         source_monitor, "offered_fields", lambda *_: (SourceField("age", "integer"),)
     )
-    asyncio.run(source_monitor.Judging(cast("Any", service))._look())
+    asyncio.run(source_monitor.SourceMonitor(cast("Any", service))._look())
     assert alarms == ["second"]
     for source in sources.values():  # the loop's own threads write to the vault
         assert [name.partition("_")[0] for name in source.threads] == ["sample", "sample"]

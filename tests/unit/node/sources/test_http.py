@@ -23,7 +23,7 @@ from node.sources.base import PLAIN, Notations, SourceBroken, SourceMisbehaved, 
 from node.sources.config import load_sources
 from node.sources.http import HttpSource
 from node.sources.locale_formats import LOOKED_S
-from node.sources.pagination import Paging
+from node.sources.pagination import Pagination
 from node.sources.schema_inference import proposed
 
 NAME, AGE = SourceField("name", "text"), SourceField("age", "integer")
@@ -202,7 +202,7 @@ def test_an_answer_that_reaches_its_total_did_not_stop_at_the_limit(
 
     upstream.answer = answer
     url = f"http://127.0.0.1:{upstream.server_port}/"
-    with closing(HttpSource("p", url=url, paging=Paging("items", "next"))) as source:
+    with closing(HttpSource("p", url=url, paging=Pagination("items", "next"))) as source:
         if count < 20:
             assert read(source, {"where": {"age": 7}}, rows_max=8) == (("x",),)
         else:
@@ -212,7 +212,7 @@ def test_an_answer_that_reaches_its_total_did_not_stop_at_the_limit(
 
 def test_an_answer_that_may_be_cut_is_refused_where_the_cut_is_known(upstream: Upstream) -> None:
     url = f"http://127.0.0.1:{upstream.server_port}/"
-    source = HttpSource("people", url=url, paging=Paging(page_rows=2))
+    source = HttpSource("people", url=url, paging=Pagination(page_rows=2))
     with pytest.raises(SourceMisbehaved, match="2 rows came"):
         read(source, {})
     assert read(source, {"limit": 2}) == (("Anna",), ("Zoe",))
@@ -228,17 +228,17 @@ PAGE = PEOPLE * 50
 @pytest.mark.parametrize(
     ("body", "paging"),
     [
-        (PAGE[1:], Paging()),
-        (PAGE, Paging(page_rows=0)),
-        ({"data": {"items": PAGE}, "meta": {"total": 100}}, Paging("data.items")),
-        ({"items": PAGE, "count": 100, "next": None}, Paging("items")),
-        ({"items": PAGE, "paging": {"after": ""}}, Paging("items", "paging.after")),
-        ({"items": PAGE[:50], "next": None}, Paging("items")),
-        (PAGE[:50], Paging(page_rows=0)),
+        (PAGE[1:], Pagination()),
+        (PAGE, Pagination(page_rows=0)),
+        ({"data": {"items": PAGE}, "meta": {"total": 100}}, Pagination("data.items")),
+        ({"items": PAGE, "count": 100, "next": None}, Pagination("items")),
+        ({"items": PAGE, "paging": {"after": ""}}, Pagination("items", "paging.after")),
+        ({"items": PAGE[:50], "next": None}, Pagination("items")),
+        (PAGE[:50], Pagination(page_rows=0)),
     ],
 )
 def test_an_answer_passes_for_the_whole_if_it_says_so_or_ends_at_no_usual_number(
-    upstream: Upstream, body: object, paging: Paging
+    upstream: Upstream, body: object, paging: Pagination
 ) -> None:
     upstream.body = json.dumps(body).encode()
     source = HttpSource("p", url=f"http://127.0.0.1:{upstream.server_port}/", paging=paging)
@@ -249,37 +249,53 @@ def test_an_answer_passes_for_the_whole_if_it_says_so_or_ends_at_no_usual_number
 @pytest.mark.parametrize(
     ("body", "paging", "reason"),
     [
-        ({"items": PAGE, "count": 100}, Paging("items"), "nothing says"),
-        ({"items": PAGE, "fees": {"total": 3}}, Paging("items"), "nothing says"),
-        ({"items": PAGE}, Paging("items", "netx"), "nothing says"),
-        ({"items": PEOPLE, "@odata.nextLink": "/"}, Paging("items"), 'cursor = "@odata.nextLink"'),
-        ({"items": PEOPLE, "next": "/"}, Paging("items", "netx"), 'cursor = "next"'),
+        ({"items": PAGE, "count": 100}, Pagination("items"), "nothing says"),
+        ({"items": PAGE, "fees": {"total": 3}}, Pagination("items"), "nothing says"),
+        ({"items": PAGE}, Pagination("items", "netx"), "nothing says"),
+        (
+            {"items": PEOPLE, "@odata.nextLink": "/"},
+            Pagination("items"),
+            'cursor = "@odata.nextLink"',
+        ),
+        ({"items": PEOPLE, "next": "/"}, Pagination("items", "netx"), 'cursor = "next"'),
         (
             {"items": PEOPLE, "_links": {"next": {"href": "/"}}},
-            Paging("items"),
+            Pagination("items"),
             'cursor = "_links.next.href"',
         ),
-        ({"items": PEOPLE, "page": {"totalElements": 3}}, Paging("items"), "2 of 3 rows"),
-        ({"items": PEOPLE, "total_items": 3}, Paging("items"), "2 of 3 rows"),
-        ({"items": PEOPLE, "total": 3.0}, Paging("items"), "2 of 3 rows"),
-        ({"items": PEOPLE, "total": [3]}, Paging("items"), "2 of 3 rows"),
-        ({"hits": {"hits": PEOPLE, "total": {"value": 3}}}, Paging("hits.hits"), "2 of 3 rows"),
+        ({"items": PEOPLE, "page": {"totalElements": 3}}, Pagination("items"), "2 of 3 rows"),
+        ({"items": PEOPLE, "total_items": 3}, Pagination("items"), "2 of 3 rows"),
+        ({"items": PEOPLE, "total": 3.0}, Pagination("items"), "2 of 3 rows"),
+        ({"items": PEOPLE, "total": [3]}, Pagination("items"), "2 of 3 rows"),
+        ({"hits": {"hits": PEOPLE, "total": {"value": 3}}}, Pagination("hits.hits"), "2 of 3 rows"),
         (
             {"hits": {"hits": PEOPLE, "total": {"value": 2, "relation": "gte"}}},
-            Paging("hits.hits"),
+            Pagination("hits.hits"),
             "2 of 3 rows",
         ),
-        ({"items": PEOPLE, "links": [{"rel": ["next"], "href": "/"}]}, Paging("items"), "repeat"),
-        ({"items": PEOPLE, "page": 1, "total_pages": 7}, Paging("items"), "total_pages is 7"),
-        ({"d": {"results": PEOPLE, "__next": "/"}}, Paging("d.results"), 'cursor = "d.__next"'),
-        ({"items": PEOPLE, "exceededTransferLimit": True}, Paging("items"), "rows are missing"),
-        ({"items": PEOPLE, "links": [{"rel": "next", "href": "/"}]}, Paging("items"), "repeat"),
-        ({"items": PEOPLE, "link": [{"relation": "next", "url": "/"}]}, Paging("items"), "repeat"),
-        ({"items": PEOPLE, "@odata.nextLink": "/"}, Paging("items", "@odata.nextLink"), "repeat"),
+        (
+            {"items": PEOPLE, "links": [{"rel": ["next"], "href": "/"}]},
+            Pagination("items"),
+            "repeat",
+        ),
+        ({"items": PEOPLE, "page": 1, "total_pages": 7}, Pagination("items"), "total_pages is 7"),
+        ({"d": {"results": PEOPLE, "__next": "/"}}, Pagination("d.results"), 'cursor = "d.__next"'),
+        ({"items": PEOPLE, "exceededTransferLimit": True}, Pagination("items"), "rows are missing"),
+        ({"items": PEOPLE, "links": [{"rel": "next", "href": "/"}]}, Pagination("items"), "repeat"),
+        (
+            {"items": PEOPLE, "link": [{"relation": "next", "url": "/"}]},
+            Pagination("items"),
+            "repeat",
+        ),
+        (
+            {"items": PEOPLE, "@odata.nextLink": "/"},
+            Pagination("items", "@odata.nextLink"),
+            "repeat",
+        ),
     ],
 )
 def test_an_object_that_may_have_more_pages_is_refused(
-    upstream: Upstream, body: object, paging: Paging, reason: str
+    upstream: Upstream, body: object, paging: Pagination, reason: str
 ) -> None:
     upstream.body = json.dumps(body).encode()
     source = HttpSource("p", url=f"http://127.0.0.1:{upstream.server_port}/", paging=paging)
@@ -320,7 +336,7 @@ def test_an_upstream_that_calls_each_page_the_last_is_not_believed(
     upstream.answer = answer
     url = f"http://127.0.0.1:{upstream.server_port}/"
     for cut in (100, 70):
-        with closing(HttpSource("p", url=url, paging=Paging("items"))) as source:
+        with closing(HttpSource("p", url=url, paging=Pagination("items"))) as source:
             if cut == 100:
                 with pytest.raises(SourceMisbehaved, match="100 rows came"):
                     read(source, {})
@@ -518,7 +534,7 @@ def test_an_upstream_that_begins_to_cut_its_answers_is_found_out_after_an_hour(
 
     upstream.answer = answer
     url = f"http://127.0.0.1:{upstream.server_port}/"
-    with closing(HttpSource("p", url=url, paging=Paging("items"))) as source:
+    with closing(HttpSource("p", url=url, paging=Pagination("items"))) as source:
         assert len(read(source, {}, rows_max=500)) == 180
         cut = 100
         now_s = time.monotonic()
@@ -579,7 +595,7 @@ def test_an_upstream_that_limits_requests_is_not_asked_further(
     upstream.fails = lambda _: (429, b"") if len(upstream.asked) > 1 else None
     upstream.body = json.dumps({**sign, "items": TABLE[:count]}).encode()
     url = f"http://127.0.0.1:{upstream.server_port}/"
-    with closing(HttpSource("p", url=url, paging=Paging("items"))) as source:
+    with closing(HttpSource("p", url=url, paging=Pagination("items"))) as source:
         assert len(read(source, {})) == count
 
 
@@ -599,7 +615,7 @@ def test_a_complete_answer_may_have_signs_that_each_page_has(
 ) -> None:
     upstream.body = json.dumps({**sign, "items": TABLE[:count]}).encode()
     url = f"http://127.0.0.1:{upstream.server_port}/"
-    with closing(HttpSource("p", url=url, paging=Paging("items"))) as source:
+    with closing(HttpSource("p", url=url, paging=Pagination("items"))) as source:
         assert len(read(source, {})) == count
 
 
@@ -611,7 +627,7 @@ def test_a_cursor_that_stays_after_the_last_row_ends_at_the_total(upstream: Upst
 
     upstream.answer = answer
     url = f"http://127.0.0.1:{upstream.server_port}/"
-    paging = Paging("items", cursor="next_offset", cursor_parameter="offset")
+    paging = Pagination("items", cursor="next_offset", cursor_parameter="offset")
     with closing(HttpSource("p", url=url, paging=paging)) as source:
         assert len(read(source, {})) == len(TABLE)
 
@@ -639,7 +655,7 @@ def test_an_answer_that_fills_its_page_is_refused(upstream: Upstream) -> None:
     upstream.answer = answer
     url = f"http://127.0.0.1:{upstream.server_port}/"
     for most in (60, 1_000):
-        with closing(HttpSource("p", url=url, paging=Paging("items"))) as source:
+        with closing(HttpSource("p", url=url, paging=Pagination("items"))) as source:
             if most == 60:
                 with pytest.raises(SourceMisbehaved, match="60 rows came.*page_rows"):
                     read(source, {})
@@ -665,7 +681,7 @@ def test_a_total_of_something_else_is_no_total_once_that_is_configured(upstream:
     url = f"http://127.0.0.1:{upstream.server_port}/"
 
     def found(total: str | None) -> object:
-        with closing(HttpSource("p", url=url, paging=Paging("items", total=total))) as source:
+        with closing(HttpSource("p", url=url, paging=Pagination("items", total=total))) as source:
             return read(source, {})
 
     with pytest.raises(SourceMisbehaved, match="2 of 900 rows came.*fees.total.*set total"):
@@ -789,7 +805,7 @@ def test_only_a_failure_that_no_row_decides_is_the_sources_own(
 
 def test_no_rows_beside_a_failure_do_not_mean_nobody(upstream: Upstream) -> None:
     url = f"http://127.0.0.1:{upstream.server_port}/"
-    with closing(HttpSource("up", url=url, paging=Paging("data"))) as source:
+    with closing(HttpSource("up", url=url, paging=Pagination("data"))) as source:
         for body in (
             b'{"errorMessage": "the database is down", "data": []}',
             b'{"code": 1001, "msg": "token expired", "data": null}',
@@ -816,7 +832,7 @@ def test_nobody_may_be_told_without_an_array(
 ) -> None:
     upstream.body = json.dumps(body).encode()
     url = f"http://127.0.0.1:{upstream.server_port}/"
-    with closing(HttpSource("up", url=url, paging=Paging("entry"))) as source:
+    with closing(HttpSource("up", url=url, paging=Pagination("entry"))) as source:
         if is_empty:
             assert read(source, {}) == ()
         else:
@@ -873,7 +889,7 @@ def test_an_upstream_that_refuses_a_high_limit_is_asked_with_a_lower_one_or_none
     upstream.fails = lambda asked: (
         (422, b"") if int(asked.get("limit", 0)) > most or (asked and not most) else None
     )
-    url, paging = f"http://127.0.0.1:{upstream.server_port}/", Paging(page_rows=page_rows)
+    url, paging = f"http://127.0.0.1:{upstream.server_port}/", Pagination(page_rows=page_rows)
     with closing(HttpSource("p", url=url, paging=paging)) as source:
         assert faults_of("people", source, (NAME,)) == []
         assert read(source, {"where": {"name": "Zoe"}}, rows_max=1_000) == (("Zoe",),)
@@ -1205,14 +1221,14 @@ def test_a_link_that_takes_no_conditions_is_followed_as_it_is(upstream: Upstream
     upstream.fails = lambda asked: (400, b"") if "cursor" in asked and len(asked) > 1 else None
     upstream.answer = answer
     url = f"http://127.0.0.1:{upstream.server_port}/"
-    with closing(HttpSource("people", url=url, paging=Paging("items", "next"))) as source:
+    with closing(HttpSource("people", url=url, paging=Pagination("items", "next"))) as source:
         assert read(source, {"where": {"name": "Anna"}}) == (("Anna",), ("Anna",))
     assert len(upstream.asked) == 4
 
 
 def test_an_empty_page_is_not_the_end_if_it_names_another(upstream: Upstream) -> None:
     url = f"http://127.0.0.1:{upstream.server_port}/"
-    source = HttpSource("people", url=url, paging=Paging("items", "next"))
+    source = HttpSource("people", url=url, paging=Pagination("items", "next"))
     upstream.pages = [{"items": [], "next": "/?page=2"}, {"items": PEOPLE, "next": None}]
     assert read(source, {}) == (("Anna",), ("Zoe",))
     upstream.pages = [{"items": [], "next": f"/?page={number}"} for number in range(99)]
@@ -1224,7 +1240,7 @@ def test_an_empty_page_is_not_the_end_if_it_names_another(upstream: Upstream) ->
 def test_rows_and_pages_are_found_where_the_configuration_says(upstream: Upstream) -> None:
     upstream.body = json.dumps({"data": {"items": PEOPLE}, "after": None}).encode()
     url = f"http://127.0.0.1:{upstream.server_port}/p?table=people"
-    source = HttpSource("people", url=url, paging=Paging("data.items", "after", "from"))
+    source = HttpSource("people", url=url, paging=Pagination("data.items", "after", "from"))
     assert read(source, {}) == (("Anna",), ("Zoe",))
     upstream.body = json.dumps({"data": {"items": PEOPLE}, "after": "x"}).encode()
     with pytest.raises(SourceMisbehaved, match="repeat each other"):

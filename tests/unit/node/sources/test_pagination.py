@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from node.sources.pagination import Paging, Partial
+from node.sources.pagination import IncompleteResponse, Pagination
 
 ROWS = [{"id": number} for number in range(60)]
 
@@ -138,12 +138,12 @@ def with_rows(envelope: dict[str, Any], path: str) -> dict[str, Any]:
     return {**envelope, name: with_rows(envelope.get(name, {}), rest) if rest else ROWS}
 
 
-def is_refused_or_followed(paging: Paging, content: Any, headers: dict[str, str]) -> bool:
+def is_refused_or_followed(paging: Pagination, content: Any, headers: dict[str, str]) -> bool:
     try:
         if paging.next_page(content, headers, count=60, page=60) is not None:
             return True
         paging.is_complete(200, content, headers, count=60, page=60)
-    except Partial:
+    except IncompleteResponse:
         return True
     return False
 
@@ -151,8 +151,8 @@ def is_refused_or_followed(paging: Paging, content: Any, headers: dict[str, str]
 @pytest.mark.parametrize("name", ANSWERS)
 def test_an_answer_with_more_pages_is_told_from_a_complete_one(name: str) -> None:
     rows, more, complete = ANSWERS[name]
-    assert is_refused_or_followed(Paging(rows), with_rows(more, rows), {})
-    assert not is_refused_or_followed(Paging(rows), with_rows(complete, rows), {})
+    assert is_refused_or_followed(Pagination(rows), with_rows(more, rows), {})
+    assert not is_refused_or_followed(Pagination(rows), with_rows(complete, rows), {})
 
 
 @pytest.mark.parametrize(
@@ -169,12 +169,12 @@ def test_an_answer_with_more_pages_is_told_from_a_complete_one(name: str) -> Non
 def test_a_header_with_more_pages_is_told_from_others(
     more: dict[str, str], complete: dict[str, str]
 ) -> None:
-    assert is_refused_or_followed(Paging(), ROWS, more)
-    assert not is_refused_or_followed(Paging(), ROWS, complete)
+    assert is_refused_or_followed(Pagination(), ROWS, more)
+    assert not is_refused_or_followed(Pagination(), ROWS, complete)
 
 
 def test_an_empty_cursor_does_not_outweigh_a_sign_that_there_is_more() -> None:
-    paging = Paging("items", cursor="after")
+    paging = Pagination("items", cursor="after")
     assert not is_refused_or_followed(paging, {"items": ROWS, "after": None}, {})
     assert is_refused_or_followed(paging, {"items": ROWS, "after": None, "has_more": True}, {})
     link = {"Link": '</2>; rel="next"'}
@@ -183,28 +183,30 @@ def test_an_empty_cursor_does_not_outweigh_a_sign_that_there_is_more() -> None:
 
 def test_the_number_of_shown_rows_does_not_replace_the_total() -> None:
     for name in ("matches", "display_count", "filtered"):
-        assert is_refused_or_followed(Paging("items"), {"items": ROWS, name: 3, "total": 250}, {})
+        assert is_refused_or_followed(
+            Pagination("items"), {"items": ROWS, name: 3, "total": 250}, {}
+        )
 
 
 @pytest.mark.parametrize("position", [60, 61, "60"])
 def test_the_position_after_the_last_row_is_no_sign_of_more(position: object) -> None:
     content = {"items": ROWS, "next_offset": position}
     for paging, total, is_partial in (
-        (Paging("items"), 60, False),
-        (Paging("items", total="total"), 60, False),
-        (Paging("items", page_rows=0), None, False),
-        (Paging("items"), None, True),
-        (Paging("items"), 250, True),
+        (Pagination("items"), 60, False),
+        (Pagination("items", total="total"), 60, False),
+        (Pagination("items", page_rows=0), None, False),
+        (Pagination("items"), None, True),
+        (Pagination("items"), 250, True),
     ):
         assert is_refused_or_followed(paging, {**content, "total": total}, {}) is is_partial
     for sign in ({"next": "/2"}, {"has_more": True}):
-        assert is_refused_or_followed(Paging("items"), {"items": ROWS, "total": 60, **sign}, {})
+        assert is_refused_or_followed(Pagination("items"), {"items": ROWS, "total": 60, **sign}, {})
 
 
 def test_the_advice_names_the_cursor_if_the_answer_has_one() -> None:
     content = {"items": ROWS, "isLastPage": False, "nextPageStart": 60}
-    with pytest.raises(Partial, match='cursor = "nextPageStart".*cursor_parameter'):
-        Paging("items").next_page(content)
+    with pytest.raises(IncompleteResponse, match='cursor = "nextPageStart".*cursor_parameter'):
+        Pagination("items").next_page(content)
 
 
 @pytest.mark.parametrize(
@@ -220,7 +222,7 @@ def test_the_advice_names_the_cursor_if_the_answer_has_one() -> None:
 )
 def test_an_answer_that_reports_an_error_is_told_from_others(sign: dict[str, Any]) -> None:
     rows = "result.people.rows"
-    assert Paging(rows).reports_error(with_rows(sign, rows))
+    assert Pagination(rows).reports_error(with_rows(sign, rows))
 
 
 @pytest.mark.parametrize(
@@ -234,9 +236,9 @@ def test_an_answer_that_reports_an_error_is_told_from_others(sign: dict[str, Any
     ],
 )
 def test_a_status_or_message_of_a_failure_counts_only_if_no_rows_came(sign: dict[str, Any]) -> None:
-    assert Paging("items").reports_error({**sign, "items": []})
-    assert Paging("items").reports_error(sign)
-    assert not Paging("items").reports_error({**sign, "items": ROWS})
+    assert Pagination("items").reports_error({**sign, "items": []})
+    assert Pagination("items").reports_error(sign)
+    assert not Pagination("items").reports_error({**sign, "items": ROWS})
 
 
 @pytest.mark.parametrize(
@@ -262,11 +264,11 @@ def test_a_status_or_message_of_a_failure_counts_only_if_no_rows_came(sign: dict
     ],
 )
 def test_an_answer_without_an_error_reports_none(sign: dict[str, Any]) -> None:
-    assert not Paging("items").reports_error({**sign, "items": []})
-    assert not Paging("errors").reports_error({**sign, "errors": ROWS})
+    assert not Pagination("items").reports_error({**sign, "items": []})
+    assert not Pagination("errors").reports_error({**sign, "errors": ROWS})
 
 
 @pytest.mark.parametrize("name", ANSWERS)
 def test_no_common_interface_seems_to_report_an_error(name: str) -> None:
     rows, _, complete = ANSWERS[name]
-    assert not Paging(rows).reports_error(with_rows(complete, rows))
+    assert not Pagination(rows).reports_error(with_rows(complete, rows))

@@ -7,13 +7,13 @@ from pathlib import Path
 
 from support.requirements import needs_device
 
-from node.system.logs import LINES_A_MINUTE, WAITING_BYTES_MAX, LineLimit, Unhindered
+from node.system.logs import LINES_A_MINUTE, WAITING_BYTES_MAX, LogRateLimiter, NonBlockingStream
 
 LINE = b"x" * 1_023 + b"\n"
 
 
 def test_the_next_minute_says_how_many_lines_of_a_peer_were_left_out() -> None:
-    limit = LineLimit()
+    limit = LogRateLimiter()
     said = [limit.left_out(b"a", now_s=1.0) for _ in range(LINES_A_MINUTE + 3)]
     assert said == [0] * LINES_A_MINUTE + [None] * 3
     assert [limit.left_out(b"a", now_s=61.0) for _ in range(2)] == [3, 0]
@@ -21,7 +21,7 @@ def test_the_next_minute_says_how_many_lines_of_a_peer_were_left_out() -> None:
 
 def test_lines_that_nobody_reads_are_dropped_and_counted() -> None:
     reader, writer = os.pipe()
-    file = Unhindered(writer)
+    file = NonBlockingStream(writer)
     lines = 2 * WAITING_BYTES_MAX // len(LINE)
     for _ in range(lines):
         assert file.write(LINE) == len(LINE)
@@ -39,7 +39,7 @@ def test_a_reader_that_ended_costs_lines_and_a_new_one_hears_how_many(tmp_path: 
     path = tmp_path / "log"
     os.mkfifo(path)
     reader = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
-    file = Unhindered(os.open(path, os.O_WRONLY))
+    file = NonBlockingStream(os.open(path, os.O_WRONLY))
     file.write(b"first\n")
     file.drain(10.0)
     assert os.read(reader, 100) == b"first\n"

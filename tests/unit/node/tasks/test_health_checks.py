@@ -14,7 +14,7 @@ from support.in_process_cluster import founded
 from support.requirements import needs_tool
 
 from node.config import Config, load_config
-from node.peers import Missing
+from node.peers import DialFailure
 from node.tasks.health_checks import (
     DAY_MS,
     NOTE_MS,
@@ -29,7 +29,7 @@ from node.tasks.health_checks import (
 )
 
 NOW_MS = 1_800_000_000_000
-AWAY = Missing("nobody listens there", "Does that node run?")
+AWAY = DialFailure("nobody listens there", "Does that node run?")
 
 
 @pytest.fixture

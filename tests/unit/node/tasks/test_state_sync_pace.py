@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ledger.codec import encode
-from node.replica.state_sync import RowsWanted
+from node.replica.state_sync import RowsRequest
 from node.tasks import state_sync
 
 
@@ -27,19 +27,19 @@ def test_a_pause_follows_each_answer_and_lasts_as_long(
             raise OSError("the disk fails")
         return ()
 
-    async def ask(states: state_sync.States, sender: bytes) -> list[Any]:
+    async def ask(states: state_sync.SnapshotServer, sender: bytes) -> list[Any]:
         return [each async for each in states.handlers[state_sync.ROWS_OF](sender, wanted)]
 
     async def scene() -> None:
         unused: Any = None
         source: Any = SimpleNamespace(tip=SimpleNamespace(height=7), rows=rows)
-        states = state_sync.States(unused)
+        states = state_sync.SnapshotServer(unused)
         states._served = state_sync._Served(unused, source, b"", 0.0, 0.0)
         asked = (ask(states, sender) for sender in (b"a", b"b", b"c"))
         answers = await asyncio.gather(*asked, return_exceptions=True)
         assert [isinstance(each, OSError) for each in answers] == 3 * [fails]
 
-    wanted = encode(RowsWanted(7, b""))
+    wanted = encode(RowsRequest(7, b""))
     monkeypatch.setattr(state_sync, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
     monkeypatch.setattr(asyncio, "sleep", sleep)
     asyncio.run(scene())

@@ -27,7 +27,7 @@ from node.http.pagination import offered
 from node.replica.ports import Accepted
 from node.storage.leveldb import StateView
 from node.tasks import usage_stats
-from node.tasks.usage_stats import FILE, Rested, TallyFile, TallyReader
+from node.tasks.usage_stats import FILE, TallyFile, TallyReader, ThrottledCache
 
 CONSUMERS = ("housing", "tourism", "transport")
 CODES = ("rate-exceeded", "grant-suspended", "source-unavailable")
@@ -291,10 +291,10 @@ def test_only_grants_that_may_stand_out_are_watched(
 def test_what_takes_long_to_find_is_found_again_only_after_a_rest(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    rested, found = Rested[int](), count()
+    rested, found = ThrottledCache[int](), count()
     monkeypatch.setattr(usage_stats, "REST", 2**40)
     assert [rested.get(lambda: next(found)) for _ in range(3)] == [0, 0, 0]
-    rested = Rested()
+    rested = ThrottledCache()
     monkeypatch.setattr(usage_stats, "REST", 0)
     assert [rested.get(lambda: next(found)) for _ in range(3)] == [1, 2, 3]
 

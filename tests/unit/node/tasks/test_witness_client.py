@@ -8,7 +8,7 @@ from typing import Any
 import httpx2
 
 from ledger.notes import Note
-from node.tasks.witness_client import Witnessed
+from node.tasks.witness_client import WitnessClient
 
 
 class Dripping(httpx2.AsyncByteStream):
@@ -27,7 +27,7 @@ def test_a_witness_whose_answer_never_ends_is_given_up() -> None:
     async def ask() -> tuple[object, ...]:
         transport = httpx2.MockTransport(lambda _: httpx2.Response(200, stream=Dripping()))
         async with httpx2.AsyncClient(transport=transport) as http, asyncio.timeout(30):
-            witnessed = Witnessed(node, {url: ()})
+            witnessed = WitnessClient(node, {url: ()})
             return await witnessed._ask(http, url, Note(b"origin\n1\nroot\n", ()), certificate)
 
     assert asyncio.run(ask()) == ()

@@ -8,7 +8,7 @@ from starlette.datastructures import FormData
 
 from contracts.grants import GrantRequest
 from contracts.limits import Hours, Limits, Rate
-from node.console.i18n import Words
+from node.console.i18n import Translator
 from node.console.views.partial_approval import part_typed
 from node.http.problems import Problem
 from node.http.schemas.sharing import GrantPart
@@ -17,7 +17,7 @@ DAY_MS = 86_400_000
 JANUARY_MS = 1_893_456_000_000
 """2030-01-01 00:00 UTC, eight hours into the day in Shanghai."""
 
-WORDS = Words("en", ZoneInfo("Asia/Shanghai"))
+WORDS = Translator("en", ZoneInfo("Asia/Shanghai"))
 ASKED = GrantRequest(
     provider="registry",
     dataset="residents",

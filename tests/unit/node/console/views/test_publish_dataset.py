@@ -17,7 +17,7 @@ from node.config import load_config
 from node.console.views import publish_dataset as publishing
 from node.http.problems import Problem
 from node.http.routes.catalogue import publish_dataset
-from node.http.schemas.sharing import DatasetWanted, OfferWritten
+from node.http.schemas.sharing import DatasetBody, PublishResult
 from node.server.wiring import running
 
 OFFER = DatasetOffer("spans", "internal", "open", False, (), (b"\x07" * 32,), "elsewhere")
@@ -36,15 +36,15 @@ KNOWN = Dataset(
 
 
 @pytest.fixture
-def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, DatasetWanted]]:
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, DatasetBody]]:
     """The datasets that the page has published or changed, in order."""
-    found: list[tuple[str, DatasetWanted]] = []
+    found: list[tuple[str, DatasetBody]] = []
 
-    async def publish(_: Any, __: Any, wanted: DatasetWanted, ___: Any) -> Any:
+    async def publish(_: Any, __: Any, wanted: DatasetBody, ___: Any) -> Any:
         found.append(("publish", wanted))
         return SimpleNamespace(warnings=[])
 
-    async def change(_: Any, __: Any, ___: str, wanted: DatasetWanted, ____: Any) -> Any:
+    async def change(_: Any, __: Any, ___: str, wanted: DatasetBody, ____: Any) -> Any:
         found.append(("change", wanted))
         return SimpleNamespace(warnings=[])
 
@@ -67,7 +67,7 @@ def send(version: int, *, first_try: object = None) -> None:
 
 
 def test_a_changed_dataset_keeps_its_origins_and_who_carries_it(
-    sent: list[tuple[str, DatasetWanted]],
+    sent: list[tuple[str, DatasetBody]],
 ) -> None:
     send(3)
     [(kind, wanted)] = sent
@@ -77,7 +77,7 @@ def test_a_changed_dataset_keeps_its_origins_and_who_carries_it(
 
 @pytest.mark.parametrize("version", [0, 2])
 def test_a_form_from_before_the_last_change_is_refused(
-    sent: list[tuple[str, DatasetWanted]], version: int
+    sent: list[tuple[str, DatasetBody]], version: int
 ) -> None:
     with pytest.raises(Problem) as refused:
         send(version)
@@ -85,7 +85,7 @@ def test_a_form_from_before_the_last_change_is_refused(
     assert sent == []
 
 
-def test_a_form_that_is_sent_twice_publishes_once(sent: list[tuple[str, DatasetWanted]]) -> None:
+def test_a_form_that_is_sent_twice_publishes_once(sent: list[tuple[str, DatasetBody]]) -> None:
     """The second time, the dataset is there already."""
     send(0, first_try=object())
     assert [kind for kind, _ in sent] == ["publish"]
@@ -100,9 +100,9 @@ def test_a_form_keeps_what_was_typed_and_who_decides(
     form = {"classification": "public", "sharing": "open", "field": "span", "type.span": "text"}
     form |= {"approver": "housing", "version": "0", "title": "Bridges"}
 
-    async def warned(*given: Any) -> OfferWritten:
+    async def warned(*given: Any) -> PublishResult:
         done = await publish_dataset(*given)
-        assert isinstance(done, OfferWritten)
+        assert isinstance(done, PublishResult)
         return done.model_copy(update={"warnings": ["there is no column span"]})
 
     monkeypatch.setattr(publishing, "publish_dataset", warned)

@@ -13,7 +13,7 @@ from support.factories import Consortium, joining_enrolment
 from support.in_process_cluster import founded
 
 from contracts import membership
-from contracts.governance import Cast, Proposal, Propose
+from contracts.governance import CastVote, Proposal, Propose
 from contracts.membership import ACTIONS, Action
 from node.admin.dev import _put
 from node.config import load_config
@@ -123,7 +123,7 @@ def page_of(folder: Path, *decided: Action) -> str:
     return event_loop.run(look())
 
 
-def opened(action: Action, *ballots: Cast) -> Proposal:
+def opened(action: Action, *ballots: CastVote) -> Proposal:
     """A proposal that takes ballots."""
     return Proposal(FIRST, "housing", action, "as agreed", "open", 1, 1, 2**50, ballots)
 
@@ -140,7 +140,7 @@ def test_a_department_repeats_its_vote_once_enough_are_for_a_proposal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As after a suspension: fewer have to approve then."""
-    found = [opened(membership.SuspendDepartment("health"), Cast("housing", True, 1))]
+    found = [opened(membership.SuspendDepartment("health"), CastVote("housing", True, 1))]
     monkeypatch.setattr(consortium, "open_proposals", lambda *_, **__: found)
     page = page_of(tmp_path)
     assert "It has enough votes." in page

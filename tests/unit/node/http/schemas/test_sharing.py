@@ -14,7 +14,7 @@ from support.openapi import APP
 
 from node.http.problems import FAULTS_MAX, Problem, answer_validation
 from node.http.routes.grants import check_term
-from node.http.schemas.sharing import SPELLINGS, CalendarWanted, ExchangeWanted
+from node.http.schemas.sharing import SPELLINGS, CalendarBody, ExchangeRequestBody
 
 LIMITS = {
     "string": {"maxLength", "pattern", "enum", "const", "format"},
@@ -56,7 +56,7 @@ def test_every_text_number_and_list_that_is_taken_has_a_limit() -> None:
 
 def test_an_object_of_many_unknown_fields_has_one_fault_that_names_the_first() -> None:
     with pytest.raises(ValidationError) as refused:
-        ExchangeWanted.model_validate({f"f{number}": 0 for number in range(90_000)})
+        ExchangeRequestBody.model_validate({f"f{number}": 0 for number in range(90_000)})
     assert refused.value.error_count() == 1
     assert "unknown fields: f0, f1, f2, f3, f4 and 89995 more" in str(refused.value)
 
@@ -64,7 +64,7 @@ def test_an_object_of_many_unknown_fields_has_one_fault_that_names_the_first() -
 def test_an_answer_names_the_first_faults_shortly_and_counts_the_others() -> None:
     calendar = {"title": "x", "utc_offset": "+00:00", "weekend": [], "holidays": ["x"] * 2_000}
     with pytest.raises(ValidationError) as refused:
-        CalendarWanted.model_validate(calendar | {"y" * 1_000_000: 0})
+        CalendarBody.model_validate(calendar | {"y" * 1_000_000: 0})
     error = RequestValidationError(refused.value.errors()[::-1])
     answer = asyncio.run(answer_validation(cast("Request", None), error))
     problem = json.loads(answer.body)
@@ -74,7 +74,9 @@ def test_an_answer_names_the_first_faults_shortly_and_counts_the_others() -> Non
 
 def test_a_misspelt_text_is_answered_in_words_and_not_by_a_pattern() -> None:
     with pytest.raises(ValidationError) as refused:
-        ExchangeWanted.model_validate({"grant_id": "5b88", "purpose": "service", "case": "A-17"})
+        ExchangeRequestBody.model_validate(
+            {"grant_id": "5b88", "purpose": "service", "case": "A-17"}
+        )
     error = RequestValidationError(refused.value.errors())
     answer = asyncio.run(answer_validation(cast("Request", None), error))
     detail = json.loads(bytes(answer.body))["detail"]
