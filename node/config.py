@@ -22,9 +22,9 @@ from consensus.types import Tick
 from ledger.errors import Malformed
 from ledger.notes import COSIGNATURE_TYPE
 from ledger.witnesses import VerifierKey, parse_verifier_key
-from node.credentials.roles import READERS
 from node.errors import ConfigInvalid, did_you_mean
 from node.replica.settings import IntakeLimits, QueueLimits, ReplicaSettings
+from node.roles import READERS
 from node.system.files import unavailable
 
 T = TypeVar("T")

@@ -146,15 +146,6 @@ def test_every_path_of_tests_that_the_makefile_names_is_there() -> None:
     assert not [path for path in named_paths if not (ROOT / path).exists()]
 
 
-def test_no_two_files_of_tests_outside_packages_share_a_name() -> None:
-    seen: dict[str, Path] = {}
-    for path in sorted((ROOT / "tests").rglob("test_*.py")):
-        if (path.parent / "__init__.py").exists():
-            continue
-        other = seen.setdefault(path.name, path)
-        assert other is path, f"{named(path)} and {named(other)}: pytest imports only one of them"
-
-
 WHOLE_PACKAGE = {
     "consensus/test_driver.py",
     "contracts/test_golden.py",

@@ -28,12 +28,12 @@ from audit.verify.findings import FINDINGS
 from contracts.refusals import REFUSALS, Explanation
 from docs.generate import formats, python_client, settings
 from docs.generate.markdown import code, table
-from node.credentials.roles import READERS
 from node.exchange.bulk import CODES
 from node.exchange.error_codes import FAILURES
 from node.http.problems import PROBLEMS
 from node.peers.frames import PEER_FAULTS
 from node.replica.alarms import ALARMS
+from node.roles import READERS
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -36,12 +36,12 @@ from node.admin.init import init_node
 from node.config import load_config
 from node.credentials.identity import load_identity
 from node.credentials.record_signer import UnsignedRecord
-from node.credentials.roles import ROLES
 from node.credentials.tls_certificate import AppCertificate
 from node.credentials.tokens import PREFIX
 from node.errors import ConfigInvalid, Unavailable
-from node.http.server import AppServer
 from node.replica import ports
+from node.roles import ROLES
+from node.server.http_server import AppServer
 from node.server.main import listen
 from node.server.reload import reloading
 from node.server.wiring import running

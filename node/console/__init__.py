@@ -26,8 +26,8 @@ Each address has to fit `CONSOLE_PATHS` of `node/http/admission.py`.
 
 In templates: `_("…")`, `{% trans %}`, `department(name)`, `seal(certificate)`, and the filters
 `date`, `moment`, `ago`, `number`. Texts are English; `make words` collects them for translation in
-`words/zh_Hans.po`. Styles are in `static/style.css`. Scripts are modules in `static/`, which a page
-names in its block `head`: `<script type="module" src="{{ static("name.js") }}"></script>`.
+`locale/zh_Hans.po`. Styles are in `static/style.css`. Scripts are modules in `static/`, which a
+page names in its block `head`: `<script type="module" src="{{ static("name.js") }}"></script>`.
 
 `{{ proven(…) }}` puts a seal beside a fact that the ledger proves (`templates/seal.html`).
 

@@ -24,11 +24,11 @@ from contracts.consortium import SETTINGS
 from contracts.limits import Hours, Limits
 from contracts.refusals import REFUSALS
 from contracts.vocabularies import DEFAULT_TERMS
-from node.credentials.roles import ROLES
 from node.errors import LocalizedText
 from node.exchange.error_codes import FAILURES
 from node.http.problems import PROBLEMS
 from node.replica.alarms import ALARMS
+from node.roles import ROLES
 
 LOCALES = {"en": "en_GB", "zh-Hans": "zh_Hans_CN"}
 """Locales by tag, for dates and numbers."""
@@ -36,7 +36,7 @@ LOCALES = {"en": "en_GB", "zh-Hans": "zh_Hans_CN"}
 LANGUAGES = {"en": "English", "zh-Hans": "简体中文"}
 """Languages by their tag (BCP 47), each with its own name."""
 
-FOLDER = Path(__file__).parent / "words"
+FOLDER = Path(__file__).parent / "locale"
 
 NODE = Path(__file__).parent.parent
 """The folder whose texts are collected."""

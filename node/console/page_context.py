@@ -18,10 +18,10 @@ from node.console.i18n import N_, Translator
 from node.console.inquiry_cache import KnownQuestions
 from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import Session
-from node.credentials.roles import ROLES
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
 from node.http.problems import Problem
+from node.roles import ROLES
 from node.tasks.department import Department
 
 EVERYBODY: tuple[str, ...] = ()

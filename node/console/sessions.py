@@ -17,8 +17,8 @@ import msgspec
 from cachetools import LRUCache
 from itsdangerous import BadData, Signer, URLSafeSerializer
 
-from node.credentials.roles import READERS
 from node.credentials.tokens import Token, holder
+from node.roles import READERS
 from node.tasks.department import Department
 
 T = TypeVar("T")

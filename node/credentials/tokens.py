@@ -30,8 +30,8 @@ from shlex import quote
 
 import structlog
 
-from node.credentials.roles import Role
 from node.errors import ConfigInvalid
+from node.roles import Role
 from node.system.files import unavailable, write_whole
 
 PREFIX = "cct_"

@@ -8,3 +8,12 @@ class ExchangeRefused(Exception):
         super().__init__(f"{code}: {detail}")
         self.code = code
         self.detail = detail
+
+
+class SignInRefused(Exception):
+    """The sign-in does not count. code: as `node.exchange.error_codes` explains it."""
+
+    def __init__(self, code: str, detail: str) -> None:
+        super().__init__(f"{code}: {detail}")
+        self.code = code
+        self.detail = detail

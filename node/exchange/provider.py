@@ -37,7 +37,12 @@ from node.exchange.receipt_certifier import ReceiptCertifier, wait_for_receipt
 from node.exchange.release_clock import ReleaseClock
 from node.exchange.release_gate import ReleaseGate, StopReason
 from node.exchange.reservations import Reservations
-from node.exchange.response_builder import Denied, PreparedResponse, ResponseBuilder
+from node.exchange.response_builder import (
+    AccessLogSource,
+    Denied,
+    PreparedResponse,
+    ResponseBuilder,
+)
 from node.exchange.revocations import RevocationSubmitter
 from node.exchange.spool import RESUME, ReleaseHead, Spool
 from node.exchange.subject_tags import TagKeys
@@ -45,8 +50,6 @@ from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
 from node.exchange.voids import VoidRecorder
 from node.peers.rpc import Part, RpcError
-from node.privacy.access_log import AccessLogService
-from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import Sources
 
@@ -56,7 +59,6 @@ class Provider:
 
     Attributes:
         tag_keys: The keys of the department's subject tags.
-        showing: Serves the access log to data subjects.
         revocations: Revocations and suspensions that this node is submitting.
     """
 
@@ -68,7 +70,8 @@ class Provider:
         sources: Sources,
         vault: Vault,
         spool: Spool,
-        indexing: UsageIndexer,
+        tag_keys: TagKeys,
+        access_log: AccessLogSource,
     ) -> None:
         self._node = node
         self._vault = vault
@@ -76,10 +79,7 @@ class Provider:
         self._tasks = TaskSet()
         self._reservations = Reservations()
         self._starting: dict[bytes, tuple[str, asyncio.Task[ProviderExchange]]] = {}
-        self.tag_keys = TagKeys(node=node, author=author, vault=vault)
-        self.showing = AccessLogService(
-            node=node, vault=vault, indexing=indexing, tag_keys=self.tag_keys
-        )
+        self.tag_keys = tag_keys
         self.revocations = RevocationSubmitter(
             node=node, author=author, vault=vault, tasks=self._tasks
         )
@@ -99,7 +99,7 @@ class Provider:
             vault=vault,
             spool=spool,
             tag_keys=self.tag_keys,
-            showing=self.showing,
+            access_log=access_log,
         )
         self._table = ExchangeTable(
             in_flight_max=node.config.limits.exchanges_in_flight_max,

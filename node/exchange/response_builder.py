@@ -20,6 +20,7 @@ import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Protocol
 
 import structlog
 
@@ -46,6 +47,7 @@ from contracts.refusals import Refusal
 from ledger.tree import root_of
 from node.errors import Unavailable
 from node.exchange.batcher import DISK_UNAVAILABLE, ReceiptTerms
+from node.exchange.errors import SignInRefused
 from node.exchange.source_pool import SourcePool
 from node.exchange.spool import (
     CHUNK_BYTES_MAX,
@@ -67,8 +69,6 @@ from node.exchange.vault import (
     Vault,
 )
 from node.peers.rpc import RpcError
-from node.privacy.access_log import AccessLogService
-from node.privacy.id_token import SignInRefused
 from node.runtime.node import Node
 from node.sources.base import (
     RowLimits,
@@ -195,6 +195,13 @@ class _People:
             yield row[:width]
 
 
+class AccessLogSource(Protocol):
+    """Supplies the built-in dataset that holds each data subject's access log."""
+
+    def source(self, asked: ExchangeRequest, named: frozenset[str] | None) -> Source:
+        """Return a source for this request alone. Raises SignInRefused."""
+
+
 class ResponseBuilder:
     """The part of a provider that reads sources."""
 
@@ -206,10 +213,10 @@ class ResponseBuilder:
         vault: Vault,
         spool: Spool,
         tag_keys: TagKeys,
-        showing: AccessLogService,
+        access_log: AccessLogSource,
     ) -> None:
         self._node = node
-        self._showing = showing
+        self._access_log = access_log
         self._tag_keys = tag_keys
         self._sources = sources
         self._vault = vault
@@ -324,7 +331,7 @@ class ResponseBuilder:
         named = named_subjects(query, offered.subject_field)
         if name == PEOPLES_USES:
             try:
-                source = self._showing.source(asked, named)
+                source = self._access_log.source(asked, named)
             except SignInRefused as error:
                 raise Denied(error.code, error.detail) from None
         assert source is not None, "any other dataset has one"

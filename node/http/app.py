@@ -1,18 +1,13 @@
 """The HTTP application: routes, problems, limits and the headers of every answer."""
 
-import asyncio
-
 import anyio
 from fastapi import APIRouter, FastAPI
 from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse
-from starlette.types import ASGIApp
 
 from node.errors import StatsNotReady, Unavailable
-from node.http.admission import AdmissionMiddleware, ConsoleApp
 from node.http.authorization import Anybody
-from node.http.middleware import RequestMiddleware, TrustedProxyMiddleware
 from node.http.openapi import PROBLEMS, describe
 from node.http.problems import (
     Problem,
@@ -46,25 +41,6 @@ from node.http.routes import (
 )
 from node.http.routing import StrictRoute
 from node.tasks.department import Department
-
-
-def make_app(service: Department) -> ASGIApp:
-    """Build the ASGI application of one node: the routes and the console, inside the middleware."""
-    make_console = _pages if service.config.console.enabled else None
-    app: ASGIApp = AdmissionMiddleware(make_routes(service), service, make_console)
-    app = RequestMiddleware(app, service.node)
-    return TrustedProxyMiddleware(app, service.node)
-
-
-async def _pages(service: Department) -> ConsoleApp:
-    """Make the pages. They are imported only now: a node that nobody looks at needs none."""
-
-    def make() -> ConsoleApp:
-        from node.console.app import Console
-
-        return Console(service)
-
-    return await asyncio.to_thread(make)
 
 
 def make_routes(service: Department) -> FastAPI:

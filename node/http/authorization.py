@@ -7,10 +7,10 @@ from typing import Annotated
 from fastapi import Depends, Path, Request
 
 from audit.id_prefix import ids_of
-from node.credentials.roles import READERS, ROLES
 from node.credentials.tokens import Token
 from node.http.problems import Problem
 from node.http.schemas.sharing import ShortId
+from node.roles import READERS, ROLES
 from node.tasks.department import Department
 
 

@@ -38,11 +38,12 @@ from ledger.store_keys import Get, read_number
 from ledger.types import Hash, Identifier, NodeId
 from ledger.vrf import VrfKey
 from node.errors import Unavailable
+from node.exchange.errors import SignInRefused
 from node.exchange.openings import people_named
 from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault
 from node.peers.rpc import Part, RpcError
-from node.privacy.id_token import LookupRateLimiter, SignInRefused, VerifiedSubject, signed_in
+from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, signed_in
 from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import Column, Row, Source, SourceUnavailable

@@ -23,6 +23,7 @@ from contracts.exchanges import SIGN_IN_MAX
 from contracts.issuers import Issuer, IssuerKey, as_jwk, issuers
 from contracts.state import View
 from ledger.quotas import Recent
+from node.exchange.errors import SignInRefused
 
 SIGN_IN_MS = 600_000
 """Longest time since a person signed in, in milliseconds."""
@@ -35,15 +36,6 @@ IDENTIFIERS_MAX = 8
 
 IDENTIFIER_MAX = 200
 """Limit of the characters of each."""
-
-
-class SignInRefused(Exception):
-    """The sign-in does not count. code: as `node.exchange.error_codes` explains it."""
-
-    def __init__(self, code: str, detail: str) -> None:
-        super().__init__(f"{code}: {detail}")
-        self.code = code
-        self.detail = detail
 
 
 @dataclass(frozen=True, slots=True)

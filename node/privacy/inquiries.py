@@ -32,10 +32,11 @@ from ledger.types import Hash, Identifier, Natural, NodeId
 from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable
 from node.exchange.batcher import DISK_UNAVAILABLE
+from node.exchange.errors import SignInRefused
 from node.exchange.vault import Vault
 from node.peers.rpc import Part, PeerUnavailable, RpcError, method_at, whole
 from node.privacy.access_log import AccessLogService
-from node.privacy.id_token import LookupRateLimiter, SignInRefused, VerifiedSubject, signed_in
+from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, signed_in
 from node.runtime.node import Node
 from node.system.threads import in_thread
 

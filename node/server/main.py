@@ -10,8 +10,8 @@ import structlog
 
 from node.config import Config, check_address
 from node.credentials.tls_certificate import AppCertificate
-from node.http.server import AppServer
 from node.replica.errors import StateSyncDiverged
+from node.server.http_server import AppServer
 from node.server.reload import reloading
 from node.server.wiring import running
 from node.system.listener import bind

@@ -21,10 +21,10 @@ from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.idempotency_store import IdempotencyStore
 from node.exchange.provider import Provider
 from node.exchange.spool import Spool
-from node.exchange.subject_tags import TAG_KEY
+from node.exchange.subject_tags import TAG_KEY, TagKeys
 from node.exchange.vault import open_vault
 from node.peers.rpc import RpcHandler, method_of
-from node.privacy.access_log import TOLD
+from node.privacy.access_log import TOLD, AccessLogService
 from node.privacy.inquiries import ANSWERS, ASK, Inquiries
 from node.privacy.portal_grants import Portals
 from node.privacy.usage_index import LISTED, OPENED, UsageIndexer
@@ -133,7 +133,7 @@ def _exchanges(service: Department) -> dict[str, RpcHandler]:
             (TAG_KEY, provider.tag_keys.serve),
             (OPENED, each.indexing.serve_tags),
             (LISTED, each.indexing.serve_uses),
-            (TOLD, provider.showing.serve),
+            (TOLD, each.access_log.serve),
             (ASK, each.asking.serve_question),
             (ANSWERS, each.asking.serve_answers),
         ):
@@ -196,8 +196,16 @@ def _assemble_department(shared: SharedServices, *, guest_config: Config | None)
     consumer = Consumer(node=node, author=author, vault=vault, spool=spool())
     retained = IdempotencyStore(folder / "retained", identity, node.alarms, node.clock.now_ms)
     indexing = UsageIndexer(node=node, author=author, vault=vault, folder=folder / "uses")
+    tag_keys = TagKeys(node=node, author=author, vault=vault)
+    access_log = AccessLogService(node=node, vault=vault, indexing=indexing, tag_keys=tag_keys)
     provider = Provider(
-        node=node, author=author, sources=sources, vault=vault, spool=spool(), indexing=indexing
+        node=node,
+        author=author,
+        sources=sources,
+        vault=vault,
+        spool=spool(),
+        tag_keys=tag_keys,
+        access_log=access_log,
     )
     return Department(
         shared=shared,
@@ -211,11 +219,12 @@ def _assemble_department(shared: SharedServices, *, guest_config: Config | None)
         retries=IdempotentExchanges(node, consumer, retained),
         journal=journal,
         bulk_receipts=Bulk(
-            node=node, author=bulk_author, journal=journal, side="r", tag_keys=provider.tag_keys
+            node=node, author=bulk_author, journal=journal, side="r", tag_keys=tag_keys
         ),
         bulk_acknowledgements=Bulk(node=node, author=bulk_author, journal=journal, side="a"),
         approver=Approver(node=node, author=author),
         indexing=indexing,
+        access_log=access_log,
         portals=Portals(node=node, author=author),
-        asking=Inquiries(node=node, author=author, vault=vault, showing=provider.showing),
+        asking=Inquiries(node=node, author=author, vault=vault, showing=access_log),
     )

@@ -14,6 +14,7 @@ from node.exchange.consumer import Consumer
 from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.provider import Provider
 from node.exchange.vault import Vault
+from node.privacy.access_log import AccessLogService
 from node.privacy.inquiries import Inquiries
 from node.privacy.portal_grants import Portals
 from node.privacy.usage_index import UsageIndexer
@@ -68,6 +69,7 @@ class Department:
     bulk_acknowledgements: Bulk
     approver: Approver
     indexing: UsageIndexer
+    access_log: AccessLogService
     portals: Portals
     asking: Inquiries
     guests: tuple["Department", ...] = ()

@@ -17,7 +17,7 @@ from concordat_client import Answer, Client
 from support.requirements import needs_file
 
 from apps.developing import PURPOSE, Developing, developing
-from node.credentials.roles import ROLES
+from node.roles import ROLES
 
 pytestmark = [pytest.mark.interop, pytest.mark.timeout(900)]
 

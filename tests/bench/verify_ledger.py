@@ -45,10 +45,7 @@ from audit.verify.segment_reader import _segments  # noqa: E402
 from audit.verify.segments import Leaf, judge_segment, reread  # noqa: E402
 from audit.verify.verifier import Level, Verifier  # noqa: E402
 from audit.verify.workers import Cores  # noqa: E402
-from contracts import (
-    exchanges,
-    state_machine,  # noqa: E402
-)
+from contracts import exchanges, state_machine  # noqa: E402
 from contracts.grants import GrantApprove  # noqa: E402
 from contracts.refusals import Refusal  # noqa: E402
 from contracts.state_machine import BlockExecution, Candidate  # noqa: E402

@@ -26,10 +26,10 @@ from node.admin.dev import YEAR_MS, _found, _put, _sample
 from node.config import load_config
 from node.exchange import bulk
 from node.exchange.bulk import BATCH_ITEMS, FLYING_MAX
-from node.http.app import make_app
 from node.http.routes.bulk import MALFORMED_MAX, MSGPACK, NDJSON, PART_ENTRIES
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
+from node.server.app import make_app
 from node.server.wiring import running
 from node.tasks.department import Department
 

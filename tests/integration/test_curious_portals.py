@@ -5,12 +5,12 @@ from pathlib import Path
 import msgspec
 import pytest
 from support import id_tokens
-from test_gateway import Pair, run
-from test_indexing import EVERY_SECOND, published
-from test_people import ADA, CLEO, decided, granted, only_when_asked, opened, use
 
 from contracts.grants import Grant, GrantApprove, grant
 from contracts.membership import NameIssuer
+from integration.test_gateway import Pair, run
+from integration.test_indexing import EVERY_SECOND, published
+from integration.test_people import ADA, CLEO, decided, granted, only_when_asked, opened, use
 from ledger.codec import encode
 from node.admin.dev import _put
 from node.exchange.consumer import DataRequest

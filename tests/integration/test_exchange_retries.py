@@ -7,11 +7,11 @@ from typing import Any
 
 import httpx2
 import pytest
-from test_gateway import PURPOSE, Pair, run
-from test_large import fill, names_of
 
 from contracts.exchanges import Void, opens
 from contracts.grants import GrantDecision, grant
+from integration.test_gateway import PURPOSE, Pair, run
+from integration.test_large import fill, names_of
 from ledger import store_keys
 from node.credentials.record_signer import UnsignedRecord
 from node.exchange import idempotency_store
@@ -19,9 +19,9 @@ from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
 from node.exchange.idempotency import IdempotencyConflict, IdempotentExchanges
 from node.exchange.idempotency_store import RETAINED_MS, IdempotencyStore
-from node.http.app import make_app
 from node.peers import rpc
 from node.replica.ports import Accepted
+from node.server.app import make_app
 
 pytestmark = pytest.mark.slow
 

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 from starlette.requests import Request
-from test_refused_exchanges import Bench, run
 
+from integration.test_refused_exchanges import Bench, run
 from node.console.grant_cache import OpenGrants
 from node.console.i18n import Translator
 from node.console.inquiry_cache import KnownQuestions
@@ -14,10 +14,10 @@ from node.console.page_context import PageContext
 from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import Sessions
 from node.console.views import exchange
-from node.credentials.roles import Role
 from node.credentials.tokens import Token
 from node.exchange.consumer import DataRequest
 from node.http.routes.exchanges import requested
+from node.roles import Role
 
 
 def test_the_end_of_an_exchange_is_found_within_limits(

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 from support import event_loop
-from test_retries import DOCUMENT, DRAFT, STEWARD, found
 
 from contracts.catalogue import DatasetOffer
 from contracts.consortium import nodes
+from integration.test_retries import DOCUMENT, DRAFT, STEWARD, found
 from node.admin.replace_identity import replace_identity
 from node.config import load_config
 from node.credentials.record_signer import UnsignedRecord

@@ -18,16 +18,16 @@ import pytest
 import structlog
 from support import id_tokens
 from support.canaries import located, needles, written
-from test_curious_portals import access_of
-from test_gateway import PURPOSE, Pair, run
-from test_indexing import EVE, EVERY_SECOND, asked, published
-from test_people import ADA, CLEO, granted, look, only_when_asked, opened, use
 
 from audit.usage_index import OpenedTags
 from contracts.exchanges import Receipt, Role, commitment
 from contracts.grants import tags_key
 from contracts.subjects import proved_tag
 from contracts.usage_index import newest_index
+from integration.test_curious_portals import access_of
+from integration.test_gateway import PURPOSE, Pair, run
+from integration.test_indexing import EVE, EVERY_SECOND, asked, published
+from integration.test_people import ADA, CLEO, granted, look, only_when_asked, opened, use
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
 from node.exchange.consumer import DataRequest, query_bytes

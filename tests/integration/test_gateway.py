@@ -43,6 +43,7 @@ from node.exchange.errors import ExchangeRefused
 from node.exchange.provider import Provider
 from node.exchange.response_builder import NO_SUBJECTS
 from node.exchange.spool import ReleaseHead, Resume
+from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import Unfinished
 from node.http.problems import Problem
 from node.http.submit import ended_by, stopping, take_record
@@ -379,7 +380,8 @@ def test_a_restart_during_an_outage_forgets_no_revocation(
             sources=service.sources,
             vault=service.vault,
             spool=service.provider._preparer._spool,
-            indexing=service.indexing,
+            tag_keys=TagKeys(node=service.node, author=service.author, vault=service.vault),
+            access_log=service.access_log,
         )
         assert again.revocations.pending.is_pending(grant_id)
         again.recover()

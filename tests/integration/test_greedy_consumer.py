@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 from demo.cluster import free_ports
 from support import event_loop
-from test_gateway import PURPOSE, Pair, run
-from test_large import LONG_MS, ONE, fill, limit
 
 from contracts.grants import GrantApprove, grant
+from integration.test_gateway import PURPOSE, Pair, run
+from integration.test_large import LONG_MS, ONE, fill, limit
 from ledger.genesis import Setting
 from node.admin.dev import _found, _put, _sample
 from node.config import load_config

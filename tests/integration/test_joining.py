@@ -7,15 +7,15 @@ from pathlib import Path
 import httpx2
 import pytest
 from support import event_loop
-from test_fetching import _written as written
-from test_retries import found
 
+from integration.test_fetching import _written as written
+from integration.test_retries import found
 from ledger.records import parse_leaf
 from ledger.store_keys import find_header, read_leaf
 from node.config import Config, load_config
-from node.credentials.roles import Role
 from node.credentials.tokens import Tokens
-from node.http.server import AppServer
+from node.roles import Role
+from node.server.http_server import AppServer
 from node.server.main import listen
 from node.server.wiring import running
 from node.tasks import state_sync

@@ -15,14 +15,14 @@ import httpx2
 import pytest
 from concordat_client import Answer as ClientAnswer
 from concordat_client import AsyncClient, ProofRefused
-from test_gateway import PURPOSE, Pair, run
 
 from contracts.grants import grant
+from integration.test_gateway import PURPOSE, Pair, run
 from ledger.codec import encode
 from node.exchange.consumer import DataResponse
 from node.exchange.spool import RESUME, Chunk, Row
-from node.http.app import make_app
 from node.peers.rpc import Part
+from node.server.app import make_app
 
 pytestmark = pytest.mark.slow
 
@@ -207,8 +207,8 @@ import asyncio, sys
 from dataclasses import replace
 from pathlib import Path
 sys.path.insert(0, "tests/integration")
-from test_gateway import Pair, run
-from test_large import LONG_MS, fill, limit, names_of
+from integration.test_gateway import Pair, run
+from integration.test_large import LONG_MS, fill, limit, names_of
 
 def resident():
     return int(open("/proc/self/statm").read().split()[1]) * 4096

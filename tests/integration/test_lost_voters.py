@@ -17,11 +17,11 @@ from demo.cluster import Cluster, Department, free_ports, program
 from faults.load import offer, settled, wait_for
 from support.in_process_cluster import found_here, recovery_of
 from support.runbook_commands import page_command
-from test_bulk import Sides, counts, lines, run
-from test_gateway import Pair
-from test_indexing import asked, counted, published
 
 from cli.output import Failure
+from integration.test_bulk import Sides, counts, lines, run
+from integration.test_gateway import Pair
+from integration.test_indexing import asked, counted, published
 from ledger.genesis import Setting
 from node.admin import disaster_recovery
 from node.admin.dev import _found

@@ -13,10 +13,10 @@ from typing import Any
 import httpx2
 import pytest
 from support import id_tokens
-from test_gateway import Pair, run
-from test_indexing import EVERY_SECOND, published
-from test_people import ADA, CLEO, only_when_asked, opened, use
 
+from integration.test_gateway import Pair, run
+from integration.test_indexing import EVERY_SECOND, published
+from integration.test_people import ADA, CLEO, only_when_asked, opened, use
 from node.console.app import ANONYMOUS_THREADS_MAX, Console
 from node.console.oidc import TokenResponse
 from node.console.views import my_data

@@ -4,8 +4,8 @@ import asyncio
 from pathlib import Path
 
 from support import event_loop
-from test_retries import found
 
+from integration.test_retries import found
 from node.config import load_config
 from node.server.wiring import running
 from node.tasks.block_sync import MEMBERS_FILE, BlockFetcher, addresses_outside

@@ -15,8 +15,6 @@ from demo.cluster import Cluster
 from support import event_loop
 from support.in_process_cluster import found_here, founded
 from support.smtp_server import MailServer, mail_server
-from test_authorities import issue
-from test_refused_exchanges import Bench, run
 
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.governance import Propose
@@ -24,6 +22,8 @@ from contracts.grants import GrantReply, GrantRequest
 from contracts.inquiries import QuestionAnswer, QuestionAsk
 from contracts.limits import Limits
 from contracts.membership import ChangeSetting
+from integration.test_authorities import issue
+from integration.test_refused_exchanges import Bench, run
 from ledger.codec import Format, encode
 from ledger.types import Identifier
 from node.admin.commands import main

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 from support.audit_tables import query_ledger
-from test_openings import shown
-from test_refused_exchanges import Bench, run
 
+from integration.test_openings import shown
+from integration.test_refused_exchanges import Bench, run
 from node.console.sessions import Sessions
 from node.credentials.tokens import Tokens
 from node.server import admin_log

@@ -6,14 +6,14 @@ import httpx2
 import msgspec
 import pytest
 from support.audit_tables import query_ledger
-from test_refused_exchanges import ONE, TWO, Bench, Row, run
 
 from audit.openings import Opening, parse_openings
 from audit.reports.subject_counts import Recount, recount
 from contracts.grants import GrantAmend, GrantApprove, grant, tags_key
 from contracts.limits import Limits
-from node.credentials.roles import Role
-from node.http.app import make_app
+from integration.test_refused_exchanges import ONE, TWO, Bench, Row, run
+from node.roles import Role
+from node.server.app import make_app
 
 pytestmark = pytest.mark.slow
 

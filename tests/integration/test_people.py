@@ -9,8 +9,6 @@ import httpx2
 import msgspec
 import pytest
 from support import id_tokens
-from test_gateway import PURPOSE, Pair, run
-from test_indexing import EVERY_SECOND, published
 
 from audit.proofs.check import check_proof
 from audit.usage_index import ShownUses
@@ -19,14 +17,16 @@ from contracts.governance import Ballot, Propose, proposal
 from contracts.grants import Grant, GrantApprove, GrantDecision, GrantRequest, grant
 from contracts.membership import Action, NameIssuer, RetireDepartment
 from contracts.state import View, held_list
+from integration.test_gateway import PURPOSE, Pair, run
+from integration.test_indexing import EVERY_SECOND, published
 from node.admin.dev import YEAR_MS, _put
 from node.credentials.tokens import Token
 from node.exchange.consumer import DataRequest, DataResponse
-from node.http.app import make_app
 from node.http.problems import Problem
 from node.http.routes import my_data
 from node.http.schemas.my_data import AccessLogRequest, MissingView, OfficeView, PersonsUsesView
 from node.privacy import id_token, portal_grants, usage_index
+from node.server.app import make_app
 
 ADA, BEN, CLEO = "SYN-0001", "SYN-0104", "SYN-0003"
 TOKEN = Token("my-data", "portal", "", 2**62)
@@ -275,7 +275,7 @@ def test_a_register_that_leaves_out_a_grant_is_named_and_no_list_of_it_is_shown(
         await use(pair, ADA, case="A-17")
         await use(pair, ADA, case="hushed up", by=await granted(pair))
         await published(pair)
-        showing = pair.provider.provider.showing
+        showing = pair.provider.access_log
         honest = showing.shown
 
         def lying(*asked: Any) -> ShownUses:
@@ -299,7 +299,7 @@ def test_a_register_that_shows_an_old_list_or_nonsense_is_named(
     async def scene(pair: Pair) -> None:
         await opened(pair)
         await published(pair)
-        showing = pair.provider.provider.showing
+        showing = pair.provider.access_log
         old = showing.shown((ADA,), asyncio.get_running_loop())
         monkeypatch.setattr(my_data, "LATE_MS", 0)
         await use(pair, ADA, case="hushed up")
@@ -415,7 +415,7 @@ def test_portals_that_speak_data_tracker_get_the_same_and_no_log_names_anybody(
                 "trying out Concordat",
                 "Service Desk",
             )
-            looks = pair.consumer.provider.showing.looks
+            looks = pair.consumer.access_log.looks
             with monkeypatch.context() as counted:
                 counted.setattr(looks, "take", lambda *_: pytest.fail("nobody has looked"))
                 other = await client.get("/v2/findUsage", params={"userCode": CLEO}, headers=signed)

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 from support import id_tokens
 from support.console_client import Visiting, visiting
-from test_gateway import Pair, run
-from test_people import opened
 
 from contracts.inquiries import QuestionAnswer, QuestionAsk, QuestionState, question
+from integration.test_gateway import Pair, run
+from integration.test_people import opened
 from node.admin.dev import _put
 from node.credentials.tokens import Token
 from node.http.problems import Problem

@@ -5,13 +5,13 @@ from pathlib import Path
 import msgspec
 import pytest
 from support.console_client import visiting
-from test_refused_exchanges import Bench, run
 
 from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetOffer, DatasetWithdraw
 from contracts.emergencies import EmergencyStart
 from contracts.inquiries import QuestionAsk
 from contracts.limits import Limits
+from integration.test_refused_exchanges import Bench, run
 from node.console import grant_cache
 from node.console.grant_cache import OpenGrants
 from node.http.pagination import snapshot_of

@@ -10,15 +10,15 @@ import pytest
 from demo.cluster import Cluster
 from support import event_loop
 from support.in_process_cluster import found_here
-from test_gateway import Pair, run
-from test_refused_exchanges import Bench, Row
-from test_refused_exchanges import run as asked_of
 
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import subjects_root
 from contracts.grants import Grant, GrantRequest, grant, tags_key
 from contracts.limits import Limits
 from contracts.subjects import proved_tag, subject_tag
+from integration.test_gateway import Pair, run
+from integration.test_refused_exchanges import Bench, Row
+from integration.test_refused_exchanges import run as asked_of
 from ledger.codec import encode
 from node.admin.dev import _put
 from node.config import load_config

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from structlog.testing import capture_logs
 from support import event_loop
-from test_retries import DRAFT, a_node
 
 from contracts.catalogue import DatasetOffer
+from integration.test_retries import DRAFT, a_node
 from node.credentials.record_signer import UnsignedRecord
 from node.errors import InternalFault
 from node.system.logs import LINES_A_MINUTE

@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 from support import event_loop
 from support.witness import FakeWitness
-from test_retries import DOCUMENT, DRAFT, STEWARD, found
 
+from integration.test_retries import DOCUMENT, DRAFT, STEWARD, found
 from ledger.checkpoints import origin
 from ledger.genesis import parse_genesis_file
 from ledger.notes import COSIGNATURE_TYPE, ED25519_TYPE, verifier_key

@@ -7,8 +7,8 @@ from typing import TypeAlias
 
 import httpx2
 
-from node.credentials.roles import Role
-from node.http.app import make_app
+from node.roles import Role
+from node.server.app import make_app
 from node.tasks.department import Department
 
 Visiting: TypeAlias = Callable[..., Awaitable[httpx2.Response]]

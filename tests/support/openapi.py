@@ -6,7 +6,7 @@ from typing import cast
 from node.http.app import make_routes
 from node.http.openapi import describe
 
-APP = make_routes(cast("Service", SimpleNamespace()))
+APP = make_routes(cast("Department", SimpleNamespace()))
 """The application. It needs no node to name its routes."""
 
 DESCRIBED = describe(APP)

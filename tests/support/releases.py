@@ -11,7 +11,7 @@ import pytest
 
 from support.requirements import needs_tool, unable
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 GOLDEN = ROOT / "tests" / "golden"
 
 

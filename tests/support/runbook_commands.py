@@ -13,7 +13,7 @@ from pathlib import Path
 
 from demo.cluster import program
 
-GUIDES = Path(__file__).resolve().parent.parent / "docs" / "guides"
+GUIDES = Path(__file__).resolve().parents[2] / "docs" / "guides"
 DEFAULT_GUIDE = "operating-a-node.md"
 PROGRAMS = "age|concordat|concordat-node|journalctl|systemctl"
 CODE = re.compile(rf"^ {{4,}}(\S.*)$|`((?:{PROGRAMS}) [^`]+)`", re.MULTILINE)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import click
 
 from audit.sources.paths import ExistingFile
-from node.admin.commands.common import ConfigOption, explained
+from node.admin.commands.options import ConfigOption, explained
 from node.admin.commands.prompts import (
     print_admission_steps,
     print_revocation_steps,

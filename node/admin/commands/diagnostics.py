@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from node.admin.commands.common import ConfigOption
+from node.admin.commands.options import ConfigOption
 
 
 @click.command()

@@ -10,8 +10,8 @@ from audit.sources.paths import ExistingFile
 from contracts.consortium import genesis_state
 from ledger.genesis import parse_enrolment_file
 from ledger.signatures import Signer
-from node.admin.commands.common import ConfigOption, explained
 from node.admin.commands.keys import write_record_key
+from node.admin.commands.options import ConfigOption, explained
 from node.admin.commands.prompts import print_admission_steps, print_recovery_key, read_recovery_key
 from node.admin.init import enrol_without_node, init_node, make_guest
 from node.admin.recovery_key import RecoveryKey

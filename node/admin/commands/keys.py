@@ -8,7 +8,7 @@ import click
 
 from ledger.checkpoints import origin
 from ledger.notes import ED25519_TYPE, verifier_key
-from node.admin.commands.common import ConfigOption, explained
+from node.admin.commands.options import ConfigOption, explained
 from node.admin.commands.prompts import read_recovery_key
 from node.admin.init import key_fingerprints
 from node.config import Config, load_config, load_guest

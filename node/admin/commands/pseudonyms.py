@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from node.admin.commands.common import ConfigOption, explained
+from node.admin.commands.options import ConfigOption, explained
 from node.config import load_config
 from node.credentials.identity import load_identity
 

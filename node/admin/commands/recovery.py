@@ -6,7 +6,7 @@ import click
 
 from audit.sources.paths import ExistingFile
 from ledger.genesis import GenesisFile
-from node.admin.commands.common import ConfigOption, explained
+from node.admin.commands.options import ConfigOption, explained
 from node.admin.commands.prompts import (
     print_admission_steps,
     print_recovery_key,

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from node.admin.commands.common import ConfigOption, explained
+from node.admin.commands.options import ConfigOption, explained
 from node.config import Config, load_config
 from node.system import logs
 

@@ -7,11 +7,11 @@ from typing import Any
 
 import click
 
-from node.admin.commands.common import ConfigOption, explained
+from node.admin.commands.options import ConfigOption, explained
 from node.config import load_config
-from node.credentials.roles import ROLES
 from node.credentials.tokens import Tokens
 from node.errors import ConfigInvalid
+from node.roles import ROLES
 
 DAY_MS = 86_400_000
 

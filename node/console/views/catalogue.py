@@ -22,13 +22,13 @@ from node.console.page_context import (
     fault_of,
     faulty,
 )
-from node.credentials.roles import READERS
 from node.errors import LocalizedText
 from node.http.pagination import offered, snapshot_of
 from node.http.problems import Problem
 from node.http.routes.grants import request_grant
 from node.http.schemas.sharing import GrantRequestBody, WriteResult
 from node.http.submit import WriteOptions
+from node.roles import READERS
 
 TEXT_MAX = 300
 """Letters of a purpose in own words, and of a law."""

@@ -2,9 +2,9 @@
 
 from node.console.i18n import N_
 from node.console.page_context import PageContext, PageResponse, WebPage
-from node.credentials.roles import READERS
 from node.http.routes.health import status
 from node.replica.alarms import ALARMS
+from node.roles import READERS
 
 
 async def _condition(visit: PageContext) -> PageResponse:

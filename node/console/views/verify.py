@@ -23,7 +23,7 @@ from node.http.routes.tlog import certified
 from node.runtime.prover import prover_of
 from node.tasks.department import Department
 
-STATIC = Path(__file__).parent / "static"
+STATIC = Path(__file__).parent.parent / "static"
 
 MODULES = ("verify.js", "vrf.js", "uses.js", "ring.js", "verifying.js")
 """Scripts of the page, each after those that it imports."""

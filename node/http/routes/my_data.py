@@ -28,7 +28,7 @@ from ledger.store_keys import read_number
 from node.credentials.tokens import Token
 from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.error_codes import FAILURES
-from node.exchange.errors import ExchangeRefused
+from node.exchange.errors import ExchangeRefused, SignInRefused
 from node.http.authorization import Portal, ServiceDep
 from node.http.pagination import snapshot_of
 from node.http.problems import Problem
@@ -57,7 +57,7 @@ from node.privacy.access_log import (
     UseDetails,
     UseDetailsRequest,
 )
-from node.privacy.id_token import SignInRefused, VerifiedSubject, signed_in
+from node.privacy.id_token import VerifiedSubject, signed_in
 from node.privacy.inquiries import ask_nodes
 from node.privacy.portal_grants import newest_access
 from node.runtime.prover import CertifiedSnapshot, NotCertified, prover_of
@@ -125,7 +125,7 @@ def person_of(service: Department, sign_in: str) -> VerifiedSubject:
 
 def _count(service: Department, person: VerifiedSubject) -> None:
     """Count a person's look. Raises Problem if she has looked too often."""
-    wait_ms = service.provider.showing.looks.take(person.by, service.node.clock.now_ms())
+    wait_ms = service.access_log.looks.take(person.by, service.node.clock.now_ms())
     if wait_ms:
         detail = f"this person may look again in {1 + wait_ms // 60_000} min"
         raise Problem("looked-too-often", detail, retry_after_ms=wait_ms)
@@ -449,6 +449,6 @@ async def _proof(service: Department, offices: Sequence[_Office]) -> str | None:
 
     try:
         await newest_certified(service.node)
-        return await run_sync(make, limiter=service.provider.showing.proofs)
+        return await run_sync(make, limiter=service.access_log.proofs)
     except (NotCertified, Problem, Unprovable):
         return None

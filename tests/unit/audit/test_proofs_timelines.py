@@ -12,7 +12,6 @@ from click.testing import CliRunner
 from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch, write_store
 from support.leveldb_ledger import TAG_KEY, dataset, grant_request, receipts
-from test_emergencies_listed import Flood
 
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.check import check_proof
@@ -25,6 +24,7 @@ from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.records import Record, parse_leaf
+from unit.audit.reports.test_emergencies_listed import Flood
 
 
 @dataclass

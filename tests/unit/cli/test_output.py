@@ -12,7 +12,7 @@ from cli import output
 from cli.audit.ask import show_answer
 from cli.output import Failure, console, emit_json, fields, table
 from ledger.errors import Malformed
-from node.admin.commands.common import print_error
+from node.admin.commands.options import print_error
 
 
 @pytest.mark.parametrize("name", ["x [/x]", "[conceal]clerk[/conceal]", "[link=http://a]b[/link]"])

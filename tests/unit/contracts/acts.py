@@ -2,19 +2,6 @@
 
 from hashlib import sha256
 
-from harness import (
-    CONSUMER,
-    DAY_MS,
-    PEOPLE,
-    PROVIDER,
-    STRANGER,
-    Stage,
-    description,
-    offer,
-    wanted,
-)
-from refused_by_machine import withdrawal
-
 from contracts.calendars import Calendar
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
 from contracts.grants import GrantAmend, GrantDefer
@@ -30,6 +17,18 @@ from contracts.shared_documents import DocumentPublish
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from ledger.codec import encode
 from ledger.records import Record
+from unit.contracts.harness import (
+    CONSUMER,
+    DAY_MS,
+    PEOPLE,
+    PROVIDER,
+    STRANGER,
+    Stage,
+    description,
+    offer,
+    wanted,
+)
+from unit.contracts.refused_by_machine import withdrawal
 
 
 def with_dataset_withdrawn(stage: Stage) -> Stage:

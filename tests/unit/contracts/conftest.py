@@ -3,7 +3,8 @@
 from collections.abc import Iterator
 
 import pytest
-from harness import Ledger, Stage
+
+from unit.contracts.harness import Ledger, Stage
 
 
 @pytest.fixture

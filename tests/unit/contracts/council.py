@@ -2,7 +2,6 @@
 
 from typing import Any
 
-from harness import CITY, Ledger, Stage
 from support.factories import Consortium, joining_enrolment, signer
 
 from contracts.consortium import next_step
@@ -13,6 +12,7 @@ from ledger.genesis import RecordKey, SignedEnrolment
 from ledger.records import Record
 from ledger.signatures import Signer
 from ledger.statements import key_recovery_statement, record_key_statement
+from unit.contracts.harness import CITY, Ledger, Stage
 
 NEWCOMER = "fisheries"
 

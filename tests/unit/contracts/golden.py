@@ -3,7 +3,16 @@
 Whatever changes the end of this ledger makes nodes of two versions disagree.
 """
 
-from acts import (
+from contracts.admin_events import AdminEvent
+from contracts.catalogue import DatasetWithdraw
+from contracts.consortium import NodeSupports
+from contracts.grants import GrantApprove, GrantDefer
+from contracts.inquiries import QuestionAnswer
+from contracts.keys import NodeMove
+from contracts.membership import RaiseRules, SuspendDepartment
+from contracts.policies import PolicyWithdraw
+from contracts.usage_index import SubjectsIndex, SubjectsRecount
+from unit.contracts.acts import (
     amendment,
     asked_why,
     co_approved,
@@ -13,8 +22,8 @@ from acts import (
     put_forward,
     review,
 )
-from council import Council
-from harness import (
+from unit.contracts.council import Council
+from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PROVIDER,
@@ -25,16 +34,6 @@ from harness import (
     token,
     wanted,
 )
-
-from contracts.admin_events import AdminEvent
-from contracts.catalogue import DatasetWithdraw
-from contracts.consortium import NodeSupports
-from contracts.grants import GrantApprove, GrantDefer
-from contracts.inquiries import QuestionAnswer
-from contracts.keys import NodeMove
-from contracts.membership import RaiseRules, SuspendDepartment
-from contracts.policies import PolicyWithdraw
-from contracts.usage_index import SubjectsIndex, SubjectsRecount
 
 
 def golden_ledger(stage: Council | None = None) -> Council:

@@ -11,10 +11,7 @@ from collections.abc import Sequence
 from hashlib import sha256
 from typing import Any
 
-from harness import TAG_KEY, Ledger, description, lines_of, receipt, receipt_lines, token
 from msgspec.structs import replace
-from oracle import DAY_MS, HOUR_MS, Oracle, Right
-from ruled import drawn, text
 from support.factories import Consortium
 
 import contracts.emergencies as emergencies
@@ -46,6 +43,17 @@ from contracts.limits import Hours, Limits, Rate
 from contracts.subjects import SubjectsKey
 from ledger.codec import encode
 from ledger.records import Record
+from unit.contracts.harness import (
+    TAG_KEY,
+    Ledger,
+    description,
+    lines_of,
+    receipt,
+    receipt_lines,
+    token,
+)
+from unit.contracts.oracle import DAY_MS, HOUR_MS, Oracle, Right
+from unit.contracts.ruled import drawn, text
 
 DEPARTMENTS, DATASETS = 46, 60
 FIELDS = ("district", "insured", "person")

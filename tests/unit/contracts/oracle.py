@@ -12,7 +12,8 @@ from hashlib import sha256
 from typing import Any
 
 from msgspec.structs import replace
-from ruled import Asked, Rules, said, text
+
+from unit.contracts.ruled import Asked, Rules, said, text
 
 PURPOSES = {"dpv:ServiceProvision", "dpv:PublicBenefit", "dpv:LegalCompliance"}
 """Those that the city uses; the vocabulary has more."""

@@ -1,7 +1,7 @@
 """Cases that a contract refuses: of the catalogue."""
 
-from acts import with_dataset_withdrawn
-from harness import (
+from unit.contracts.acts import with_dataset_withdrawn
+from unit.contracts.harness import (
     CONSUMER,
     PROVIDER,
     STRANGER,
@@ -11,7 +11,7 @@ from harness import (
     offer,
     wanted,
 )
-from refused_by_machine import refused, withdrawal
+from unit.contracts.refused_by_machine import refused, withdrawal
 
 
 @refused("dataset-exists")

@@ -1,7 +1,20 @@
 """Cases that a contract refuses: of what persons see of exchanges, and of indexes of uses."""
 
-from acts import amendment, co_approved, deferral, deferred, emergency, indexed, recounted
-from harness import (
+from support.factories import START_MS
+
+from contracts.grants import GrantApprove, GrantDefer
+from contracts.usage_index import SubjectsIndex
+from ledger.records import Record
+from unit.contracts.acts import (
+    amendment,
+    co_approved,
+    deferral,
+    deferred,
+    emergency,
+    indexed,
+    recounted,
+)
+from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PROVIDER,
@@ -13,12 +26,7 @@ from harness import (
     token,
     wanted,
 )
-from refused_by_machine import refused
-from support.factories import START_MS
-
-from contracts.grants import GrantApprove, GrantDefer
-from contracts.usage_index import SubjectsIndex
-from ledger.records import Record
+from unit.contracts.refused_by_machine import refused
 
 LATEST_MS = START_MS + 366 * DAY_MS
 """The end of the longest deferral of a grant that begins with the ledger."""

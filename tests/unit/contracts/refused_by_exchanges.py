@@ -1,7 +1,12 @@
 """Cases that a contract refuses: of exchanges."""
 
-from acts import amendment, shared_onward, with_dataset_withdrawn
-from harness import (
+from support.factories import START_MS
+
+from contracts.exchanges import Receipts
+from contracts.limits import Hours, Rate
+from contracts.subjects import SubjectsKey
+from unit.contracts.acts import amendment, shared_onward, with_dataset_withdrawn
+from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PROVIDER,
@@ -13,12 +18,7 @@ from harness import (
     token,
     wanted,
 )
-from refused_by_machine import refused
-from support.factories import START_MS
-
-from contracts.exchanges import Receipts
-from contracts.limits import Hours, Rate
-from contracts.subjects import SubjectsKey
+from unit.contracts.refused_by_machine import refused
 
 HOUR_MS = 3_600_000
 

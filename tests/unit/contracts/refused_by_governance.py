@@ -1,16 +1,6 @@
 """Cases about the consortium that a contract refuses, and those of a suspended department."""
 
 import msgspec
-import refused_by_catalogue
-import refused_by_disclosure
-import refused_by_exchanges
-import refused_by_grants
-import refused_by_policies
-import refused_by_questions
-from acts import indexed, recounted
-from council import NEWCOMER, Council
-from harness import CONSUMER, PROVIDER, STRANGER, Sent, token, wanted
-from refused_by_machine import CASES, refused
 from support.factories import (
     enrolment_of,
     joining_enrolment,
@@ -39,6 +29,18 @@ from contracts.membership import (
 )
 from ledger.genesis import EnrolledDepartment, RecordKey, SignedEnrolment
 from ledger.statements import NO_LEDGER
+from unit.contracts import (
+    refused_by_catalogue,
+    refused_by_disclosure,
+    refused_by_exchanges,
+    refused_by_grants,
+    refused_by_policies,
+    refused_by_questions,
+)
+from unit.contracts.acts import indexed, recounted
+from unit.contracts.council import NEWCOMER, Council
+from unit.contracts.harness import CONSUMER, PROVIDER, STRANGER, Sent, token, wanted
+from unit.contracts.refused_by_machine import CASES, refused
 
 PURPOSES = ("checkpoint", "proposal", "tls", "publication")
 

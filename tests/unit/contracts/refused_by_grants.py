@@ -2,8 +2,17 @@
 
 from itertools import pairwise
 
-from acts import amendment, co_approved, confirmed, derived, put_forward
-from harness import (
+from support.factories import START_MS
+
+from contracts.calendars import DEFAULT_CALENDAR
+from contracts.governance import Propose
+from contracts.grants import GrantApprove
+from contracts.limits import Hours, Rate
+from contracts.membership import RetireDepartment
+from contracts.shared_documents import DocumentPublish
+from ledger.codec import encode
+from unit.contracts.acts import amendment, co_approved, confirmed, derived, put_forward
+from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PROVIDER,
@@ -15,16 +24,7 @@ from harness import (
     token,
     wanted,
 )
-from refused_by_machine import refused
-from support.factories import START_MS
-
-from contracts.calendars import DEFAULT_CALENDAR
-from contracts.governance import Propose
-from contracts.grants import GrantApprove
-from contracts.limits import Hours, Rate
-from contracts.membership import RetireDepartment
-from contracts.shared_documents import DocumentPublish
-from ledger.codec import encode
+from unit.contracts.refused_by_machine import refused
 
 
 @refused("not-shared")

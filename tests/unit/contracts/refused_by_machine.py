@@ -8,7 +8,16 @@ from collections.abc import Callable
 
 import msgpack
 import msgspec
-from harness import (
+from support.factories import Consortium, signer
+
+from contracts.catalogue import DatasetWithdraw
+from contracts.exchanges import Denials, Line, Receipts
+from contracts.grants import GrantApprove
+from ledger.attachments import items_root
+from ledger.codec import encode
+from ledger.records import Record, assemble_record
+from ledger.statements import record_statement
+from unit.contracts.harness import (
     DAY_MS,
     PEOPLE,
     PROVIDER,
@@ -22,15 +31,6 @@ from harness import (
     receipt_lines,
     token,
 )
-from support.factories import Consortium, signer
-
-from contracts.catalogue import DatasetWithdraw
-from contracts.exchanges import Denials, Line, Receipts
-from contracts.grants import GrantApprove
-from ledger.attachments import items_root
-from ledger.codec import encode
-from ledger.records import Record, assemble_record
-from ledger.statements import record_statement
 
 Case = Callable[[Stage], Sent | tuple[Sent, ...]]
 

@@ -1,6 +1,10 @@
 """Cases that a contract refuses: of policies and of emergencies."""
 
-from acts import (
+from contracts.emergencies import EmergencyConfirm
+from contracts.policies import (
+    PolicyWithdraw,
+)
+from unit.contracts.acts import (
     co_approved,
     confirmed,
     emergency,
@@ -9,7 +13,7 @@ from acts import (
     review,
     with_dataset_withdrawn,
 )
-from harness import (
+from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PEOPLE,
@@ -19,12 +23,7 @@ from harness import (
     Stage,
     token,
 )
-from refused_by_machine import refused
-
-from contracts.emergencies import EmergencyConfirm
-from contracts.policies import (
-    PolicyWithdraw,
-)
+from unit.contracts.refused_by_machine import refused
 
 HOUR_MS = 3_600_000
 

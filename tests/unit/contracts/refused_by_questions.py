@@ -1,11 +1,10 @@
 """Cases that a contract refuses: of questions between departments."""
 
-from acts import asked_why
-from harness import CONSUMER, PROVIDER, Sent, Stage, token
-from refused_by_machine import refused
-
 from contracts.inquiries import QuestionAnswer
 from ledger.records import Record
+from unit.contracts.acts import asked_why
+from unit.contracts.harness import CONSUMER, PROVIDER, Sent, Stage, token
+from unit.contracts.refused_by_machine import refused
 
 
 def answered(stage: Stage, question_id: bytes, *, department: str = CONSUMER) -> Record:

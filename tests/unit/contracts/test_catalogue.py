@@ -3,13 +3,23 @@
 from hashlib import sha256
 
 import pytest
-from harness import CONSUMER, FIELDS, PEOPLE, PROVIDER, STRANGER, Ledger, Stage, description, offer
 
 from contracts.catalogue import FIELDS_MAX, DatasetWithdraw, dataset, parse_description
 from contracts.dataset_lifecycle import publish
 from contracts.state import Context, Overlay
 from ledger.errors import Malformed
 from ledger.records import Record
+from unit.contracts.harness import (
+    CONSUMER,
+    FIELDS,
+    PEOPLE,
+    PROVIDER,
+    STRANGER,
+    Ledger,
+    Stage,
+    description,
+    offer,
+)
 
 
 def change(stage: Stage, document: bytes, *, sharing: str = "conditional") -> Record:

@@ -2,7 +2,6 @@
 
 import msgspec
 import pytest
-from harness import CITY, token
 from support.factories import DEPARTMENTS, Consortium, signer
 
 from contracts.consortium import (
@@ -23,6 +22,7 @@ from contracts.consortium import (
 )
 from ledger.errors import BadKey, Malformed
 from ledger.genesis import Genesis, RecordKey, Setting
+from unit.contracts.harness import CITY, token
 
 GENESIS = CITY.genesis_file.genesis
 STATE = genesis_state(GENESIS)

@@ -4,8 +4,6 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-from council import Council
-from harness import CITY, DAY_MS, description, offer, wanted
 from support.factories import Consortium
 
 from contracts import catalogue, state_machine
@@ -33,6 +31,8 @@ from ledger.errors import LaterVersion
 from ledger.genesis import Setting
 from ledger.records import Record, RecordHeader, RecordLeaf, record_bytes
 from ledger.statements import record_statement
+from unit.contracts.council import Council
+from unit.contracts.harness import CITY, DAY_MS, description, offer, wanted
 
 NOTICE_MS = 14 * DAY_MS
 VOTERS = tuple(CITY.departments[: CITY.voter_count])

@@ -1,9 +1,14 @@
 """Emergencies: two people start one, it is narrow and short, and it is reviewed afterwards."""
 
 import pytest
-from acts import amendment, co_approved, confirmed, emergency, review
-from council import Council
-from harness import (
+from support.factories import START_MS
+
+from contracts.emergencies import EmergencyConfirm, unreviewed
+from contracts.grants import overdue, standing, turn
+from contracts.membership import RetireDepartment
+from unit.contracts.acts import amendment, co_approved, confirmed, emergency, review
+from unit.contracts.council import Council
+from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PROVIDER,
@@ -13,11 +18,6 @@ from harness import (
     offer,
     wanted,
 )
-from support.factories import START_MS
-
-from contracts.emergencies import EmergencyConfirm, unreviewed
-from contracts.grants import overdue, standing, turn
-from contracts.membership import RetireDepartment
 
 
 def test_an_emergency_lets_nothing_through_before_the_second_person(stage: Stage) -> None:

@@ -2,18 +2,6 @@
 
 import msgspec
 import pytest
-from harness import (
-    CONSUMER,
-    PROVIDER,
-    PURPOSE,
-    STRANGER,
-    Stage,
-    items_of,
-    lines_of,
-    receipt,
-    receipt_lines,
-    token,
-)
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -33,6 +21,18 @@ from contracts.exchanges import (
 )
 from ledger.codec import encode
 from ledger.errors import Malformed
+from unit.contracts.harness import (
+    CONSUMER,
+    PROVIDER,
+    PURPOSE,
+    STRANGER,
+    Stage,
+    items_of,
+    lines_of,
+    receipt,
+    receipt_lines,
+    token,
+)
 
 COUNTER_MAX = 2**63 - 1
 

@@ -2,8 +2,6 @@
 
 import msgspec
 import pytest
-from council import NEWCOMER, Council
-from harness import CONSUMER, DAY_MS, PROVIDER, STRANGER, description, offer, token, wanted
 from support.factories import START_MS, Consortium, enrolment_of, node_description, signer
 
 from contracts.consortium import (
@@ -41,6 +39,17 @@ from contracts.membership import (
 )
 from ledger.blocks import ConfigChange, VoterSets
 from ledger.genesis import EnrolledDepartment, RecordKey
+from unit.contracts.council import NEWCOMER, Council
+from unit.contracts.harness import (
+    CONSUMER,
+    DAY_MS,
+    PROVIDER,
+    STRANGER,
+    description,
+    offer,
+    token,
+    wanted,
+)
 
 CHANGE = ChangeSetting("record-skew-ms", 7_000)
 

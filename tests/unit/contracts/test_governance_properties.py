@@ -4,9 +4,7 @@ from functools import cache
 from random import Random
 from typing import Any
 
-import dumb_council
 import pytest
-from council import Council
 from support.factories import Consortium, joining_enrolment, signer
 
 from contracts import consortium
@@ -27,6 +25,8 @@ from contracts.membership import (
 from ledger.blocks import ConfigChange, VoterSets
 from ledger.genesis import EnrolmentFile
 from ledger.signatures import Signer
+from unit.contracts import dumb_council
+from unit.contracts.council import Council
 
 CITY = Consortium(
     ("health", "housing", "tourism", "transport"),

@@ -3,9 +3,15 @@
 import itertools
 
 import pytest
-from acts import amendment, co_approved
-from council import Council
-from harness import (
+from support.factories import START_MS
+
+from contracts.grants import GrantAmend, overdue, turn
+from contracts.limits import Counts
+from contracts.membership import RetireDepartment, SuspendDepartment
+from ledger.records import Record
+from unit.contracts.acts import amendment, co_approved
+from unit.contracts.council import Council
+from unit.contracts.harness import (
     CONSUMER,
     DAY_MS,
     PROVIDER,
@@ -16,12 +22,6 @@ from harness import (
     offer,
     wanted,
 )
-from support.factories import START_MS
-
-from contracts.grants import GrantAmend, overdue, turn
-from contracts.limits import Counts
-from contracts.membership import RetireDepartment, SuspendDepartment
-from ledger.records import Record
 
 HOUR_MS = 3_600_000
 DECISIONS = ("suspend", "resume", "revoke", "withdraw")
@@ -205,7 +205,7 @@ def test_a_co_approver_may_refuse_and_may_stop(stage: Stage, word: str) -> None:
 
 
 def test_later_co_approvers_change_nothing_about_what_waits(stage: Stage) -> None:
-    from harness import description, offer
+    from unit.contracts.harness import description, offer
 
     grant_id = stage.requested()
     body = offer(co_approvers=(STRANGER,))
@@ -269,7 +269,7 @@ def test_a_renewal_lets_an_exhausted_and_expired_grant_go_on(stage: Stage) -> No
 
 
 def test_a_closed_dataset_renews_the_grants_it_has_and_takes_no_others(stage: Stage) -> None:
-    from harness import description, offer
+    from unit.contracts.harness import description, offer
 
     body = offer(sharing="closed")
     stage.accept(stage.sign(PROVIDER, "dataset.change", body, document=description()))

@@ -1,17 +1,6 @@
 """Grants: who may take them from one state to the next, and when they let an exchange through."""
 
 import pytest
-from harness import (
-    CONSUMER,
-    DAY_MS,
-    PEOPLE,
-    PROVIDER,
-    Stage,
-    description,
-    offer,
-    token,
-    wanted,
-)
 from msgspec import structs
 from support.factories import START_MS
 
@@ -31,6 +20,17 @@ from contracts.limits import Counts
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.tree import EMPTY_LIST, ListHead
+from unit.contracts.harness import (
+    CONSUMER,
+    DAY_MS,
+    PEOPLE,
+    PROVIDER,
+    Stage,
+    description,
+    offer,
+    token,
+    wanted,
+)
 
 
 def test_a_request_leaves_a_grant_with_the_records_id_on_both_lists(stage: Stage) -> None:

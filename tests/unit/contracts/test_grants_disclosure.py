@@ -2,12 +2,12 @@
 
 import msgspec
 import pytest
-from acts import amendment, deferral, deferred
-from council import Council
-from harness import CONSUMER, DAY_MS, PROVIDER, Stage
 
 from contracts.membership import ChangeSetting
 from contracts.usage_index import disclosed
+from unit.contracts.acts import amendment, deferral, deferred
+from unit.contracts.council import Council
+from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, Stage
 
 
 def test_a_deferral_ends_by_itself_and_never_for_an_earlier_index(stage: Stage) -> None:

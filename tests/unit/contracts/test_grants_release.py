@@ -1,8 +1,7 @@
 """The release gate's rules, one by one, on the contracts' ledger in memory."""
 
-from harness import PROVIDER, Stage
-
 from node.exchange.release_gate import GateContext, PendingRevocations, ReleaseGate
+from unit.contracts.harness import PROVIDER, Stage
 
 
 def moment(stage: Stage, **changes: int) -> GateContext:

@@ -1,12 +1,11 @@
 """Questions between departments: anybody asks, the department that was asked answers once."""
 
-from acts import asked_why
-from council import Council
-from harness import CONSUMER, STRANGER, Stage
-from refused_by_governance import retired, suspended
-from refused_by_questions import answered
-
 from contracts.inquiries import QuestionAsk, question
+from unit.contracts.acts import asked_why
+from unit.contracts.council import Council
+from unit.contracts.harness import CONSUMER, STRANGER, Stage
+from unit.contracts.refused_by_governance import retired, suspended
+from unit.contracts.refused_by_questions import answered
 
 
 def test_question_and_answer_stay_in_the_state_with_their_authors(stage: Stage) -> None:

@@ -2,7 +2,6 @@
 
 import msgspec
 import pytest
-from council import Council
 from support import id_tokens
 from support.factories import sign_in_issuer, signer
 
@@ -10,6 +9,7 @@ from contracts.issuers import ISSUERS_MAX, Issuer, IssuerKey, issuer_values, iss
 from contracts.issuers import read_issuer as read
 from contracts.membership import EndIssuer, NameIssuer
 from ledger.errors import Malformed
+from unit.contracts.council import Council
 
 
 def test_ballots_name_an_issuer_replace_its_keys_and_end_it() -> None:

@@ -3,13 +3,13 @@
 from itertools import pairwise
 
 import pytest
-from acts import amendment
-from harness import DAY_MS, PROVIDER, Stage
 from hypothesis import given
 from hypothesis import strategies as st
 from support.factories import START_MS
 
 from contracts.limits import Counts, Hours, Limits, Rate
+from unit.contracts.acts import amendment
+from unit.contracts.harness import DAY_MS, PROVIDER, Stage
 
 MINUTE_MS = 60_000
 MONDAY_MS = 1_790_000_000_000 - 1_790_000_000_000 % 86_400_000
@@ -79,7 +79,7 @@ def test_a_limit_is_passed_exactly_when_the_sum_is_beyond_it(
 
 
 def test_what_is_derived_is_let_through_while_its_origins_stand(stage: Stage) -> None:
-    from acts import shared_onward
+    from unit.contracts.acts import shared_onward
 
     origin, grant_id = shared_onward(stage)
     stage.accept(stage.receipts(grant_id=grant_id, department="housing"))

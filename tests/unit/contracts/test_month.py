@@ -4,13 +4,13 @@ from collections import Counter
 from collections.abc import Iterator
 
 import pytest
-from month import City
 
 from audit.reports.policy_replay import automatic_decisions
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.records import parse_leaf
 from ledger.types import LeafIndex
+from unit.contracts.month import City
 
 HOUR_MS = 3_600_000
 MONTH_HOURS = 30 * 24

@@ -6,8 +6,17 @@ instead of a record.
 
 import msgspec
 import pytest
-from council import Council
-from harness import (
+from support.factories import Consortium
+
+from contracts.catalogue import DatasetWithdraw
+from contracts.exchanges import ExchangeRequest, admissible
+from contracts.refusals import REFUSALS, Refusal
+from contracts.registry import CONTRACTS, Contract
+from contracts.state import Context
+from ledger.codec import Decoder
+from ledger.records import Record
+from unit.contracts.council import Council
+from unit.contracts.harness import (
     CONSUMER,
     PROVIDER,
     PURPOSE,
@@ -20,17 +29,8 @@ from harness import (
     receipt,
     token,
 )
-from refused_by_governance import ALL_CASES
-from refused_by_machine import Case
-from support.factories import Consortium
-
-from contracts.catalogue import DatasetWithdraw
-from contracts.exchanges import ExchangeRequest, admissible
-from contracts.refusals import REFUSALS, Refusal
-from contracts.registry import CONTRACTS, Contract
-from contracts.state import Context
-from ledger.codec import Decoder
-from ledger.records import Record
+from unit.contracts.refused_by_governance import ALL_CASES
+from unit.contracts.refused_by_machine import Case
 
 PROVIDER_SIDE = (
     "carried-elsewhere",

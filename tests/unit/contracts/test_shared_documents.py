@@ -1,15 +1,14 @@
 """Documents of the consortium: one department puts them forward, the ballots put them in force."""
 
-from acts import put_forward
-from council import Council
-from harness import CONSUMER, DAY_MS, PROVIDER, STRANGER, Stage, wanted
-
 from contracts.calendars import DEFAULT_CALENDAR, Calendar, calendar_in_force
 from contracts.grants import overdue
 from contracts.membership import AdoptDocument
 from contracts.shared_documents import DocumentPublish
 from contracts.vocabularies import DEFAULT_TERMS, Term, Vocabulary, terms_in_force
 from ledger.codec import encode
+from unit.contracts.acts import put_forward
+from unit.contracts.council import Council
+from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, STRANGER, Stage, wanted
 
 
 def test_a_calendar_is_in_force_once_the_departments_have_decided_so() -> None:

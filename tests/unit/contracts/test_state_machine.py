@@ -5,23 +5,6 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-from council import Council
-from harness import (
-    CITY,
-    CONSUMER,
-    DAY_MS,
-    PROVIDER,
-    STRANGER,
-    Ledger,
-    Stage,
-    description,
-    items_of,
-    judged,
-    offer,
-    receipt,
-    receipt_lines,
-    wanted,
-)
 from support.factories import START_MS, Consortium
 
 from contracts.catalogue import DatasetOffer
@@ -37,6 +20,23 @@ from ledger.blocks import VoterSets
 from ledger.errors import Malformed
 from ledger.records import assemble_record
 from ledger.types import Height
+from unit.contracts.council import Council
+from unit.contracts.harness import (
+    CITY,
+    CONSUMER,
+    DAY_MS,
+    PROVIDER,
+    STRANGER,
+    Ledger,
+    Stage,
+    description,
+    items_of,
+    judged,
+    offer,
+    receipt,
+    receipt_lines,
+    wanted,
+)
 
 SKEW_MS = 5_000
 

@@ -7,7 +7,16 @@ stage with three grants. Acts name grants by number, so that one list of acts pl
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from harness import (
+from hypothesis import given
+from hypothesis import strategies as st
+from support.factories import START_MS
+
+from contracts.catalogue import DatasetWithdraw
+from contracts.grants import GrantAmend
+from contracts.state_machine import BlockExecution, ExecutedBlock
+from ledger.records import Record
+from ledger.types import Height
+from unit.contracts.harness import (
     CONSUMER,
     PEOPLE,
     PROVIDER,
@@ -19,15 +28,6 @@ from harness import (
     offer,
     wanted,
 )
-from hypothesis import given
-from hypothesis import strategies as st
-from support.factories import START_MS
-
-from contracts.catalogue import DatasetWithdraw
-from contracts.grants import GrantAmend
-from contracts.state_machine import BlockExecution, ExecutedBlock
-from ledger.records import Record
-from ledger.types import Height
 
 SHORT_MS = 20_000
 """Validity of the second grant: short enough to end while a ledger is played."""

@@ -1,12 +1,11 @@
 """Indexes of uses on the ledger: who publishes them, and who counts them again."""
 
-from acts import indexed, recounted
-from council import Council
-from harness import CONSUMER, DAY_MS, PROVIDER, STRANGER, Stage, token
-from refused_by_governance import suspended
-
 from contracts.catalogue import PEOPLES_USES
 from contracts.usage_index import has_to_count, index_of, is_counted, newest_index, recounters
+from unit.contracts.acts import indexed, recounted
+from unit.contracts.council import Council
+from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, STRANGER, Stage, token
+from unit.contracts.refused_by_governance import suspended
 
 
 def test_an_index_stays_with_what_other_departments_count(stage: Stage) -> None:

@@ -2,7 +2,6 @@
 
 import msgspec
 import pytest
-from harness import CONSUMER, LEGAL_BASIS, PURPOSE, Stage, wanted
 
 from contracts.state import in_force_key
 from contracts.vocabularies import (
@@ -17,6 +16,7 @@ from contracts.vocabularies import (
 )
 from ledger.codec import encode
 from ledger.errors import Malformed
+from unit.contracts.harness import CONSUMER, LEGAL_BASIS, PURPOSE, Stage, wanted
 
 CITY = Vocabulary(
     title="The city's",

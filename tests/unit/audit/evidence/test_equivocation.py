@@ -42,7 +42,7 @@ from ledger.evidence import (
 from ledger.types import Height
 
 FLIPS_MAX = 600
-ROOT = Path(__file__).resolve().parents[3]
+ROOT = Path(__file__).resolve().parents[4]
 
 LIARS = ("civil-affairs", "health", "transport")
 

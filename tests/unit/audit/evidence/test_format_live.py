@@ -28,8 +28,8 @@ from ledger.evidence import ProposedTwice
 from ledger.evidence import SignedProposal as KeptProposal
 from node.config import HttpSection
 from node.credentials.tokens import Tokens
-from node.http.app import make_app
 from node.runtime.metrics import Metrics
+from node.server.app import make_app
 
 
 class Snapshot(Branch):
@@ -66,7 +66,7 @@ def node_with(branch: Branch, folder: Path) -> Iterator[tuple[str, str]]:
     config = SimpleNamespace(console=SimpleNamespace(enabled=False))
     service = SimpleNamespace(node=node, tokens=tokens, author=author, config=config)
     service.departments = (service,)
-    app = make_app(cast("Service", service))
+    app = make_app(cast("Department", service))
     listener = socket.create_server(("127.0.0.1", free_ports(1)[0]))
     server = uvicorn.Server(uvicorn.Config(app, log_config=None, lifespan="off"))
     serving = Thread(target=server.run, args=([listener],))

@@ -12,7 +12,6 @@ import pytest
 from click.testing import CliRunner
 from support.forged_ledgers import write_store
 from support.leveldb_ledger import RIGHT
-from test_reconciliation import TAG_KEY, Book, asked_for, number
 
 from audit.openings import OPENING_BYTES_MAX, Asked, Opening, parse_opening, parse_openings
 from audit.reports.subject_counts import Recount, recount
@@ -27,6 +26,7 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.types import LeafIndex
+from unit.audit.reports.test_reconciliation import TAG_KEY, Book, asked_for, number
 
 
 class Provider:

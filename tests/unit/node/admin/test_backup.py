@@ -596,7 +596,7 @@ def owners(folder: Path) -> set[int]:
 KILLED = """
 import os, signal, sys
 from pathlib import Path
-from node.operator import backup
+from node.admin import backup
 backup._write = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
 backup.make_backup(*map(Path, sys.argv[1:]))
 """

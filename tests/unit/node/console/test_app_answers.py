@@ -11,7 +11,7 @@ from node.config import load_config
 from node.console.app import Console
 from node.console.post_redirect import BYTES_MAX, COUNT_MAX, FormAnswers, WrittenPage
 from node.http import admission
-from node.http.app import make_app
+from node.server.app import make_app
 from node.server.wiring import running
 
 

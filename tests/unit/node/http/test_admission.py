@@ -18,9 +18,9 @@ from node.credentials.tokens import Tokens
 from node.exchange.consumer import Consumer
 from node.http import admission
 from node.http.admission import LARGE_BODY_BYTES, ConcurrencyLimiter
-from node.http.app import make_app
 from node.http.problems import Problem
 from node.http.routes import exchanges
+from node.server.app import make_app
 from node.server.wiring import running
 
 EXCHANGE = {"grant_id": "0" * 64, "purpose": "dpv:Marketing", "case": "A", "query": {}}

@@ -14,7 +14,7 @@ from support.in_process_cluster import founded
 from node.config import load_config
 from node.console.sessions import COOKIE
 from node.credentials.tokens import Tokens
-from node.http.app import make_app
+from node.server.app import make_app
 from node.server.wiring import running
 
 OFFER = {

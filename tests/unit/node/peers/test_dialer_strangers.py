@@ -4,9 +4,9 @@ from collections.abc import AsyncIterator
 from hashlib import sha256
 
 import pytest
-from loopback import make_node, on_the_products_loop, ports_of, running
 
 from node.peers import PeerUnavailable, RpcError
+from unit.node.peers.loopback import make_node, on_the_products_loop, ports_of, running
 
 
 async def echo(sender: bytes, body: bytes) -> AsyncIterator[bytes]:

@@ -3,7 +3,12 @@
 import asyncio
 
 import pytest
-from loopback import (
+
+from consensus.messages import PROTOCOL_VERSION
+from node.errors import Unavailable
+from node.peers import Peer
+from node.peers.frames import FRAME_BYTES_MAX
+from unit.node.peers.loopback import (
     QUICK,
     make_node,
     meet,
@@ -14,11 +19,6 @@ from loopback import (
     running,
     tls_key,
 )
-
-from consensus.messages import PROTOCOL_VERSION
-from node.errors import Unavailable
-from node.peers import Peer
-from node.peers.frames import FRAME_BYTES_MAX
 
 # Members among themselves.
 

@@ -5,7 +5,10 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, suppress
 
 import pytest
-from loopback import (
+
+from node.peers import PeerLimits
+from node.peers.frames import HELLO, FrameType, frame, read_frame
+from unit.node.peers.loopback import (
     bare_listener,
     bare_member,
     end_of,
@@ -19,9 +22,6 @@ from loopback import (
     running,
     stays_deaf,
 )
-
-from node.peers import PeerLimits
-from node.peers.frames import HELLO, FrameType, frame, read_frame
 
 
 @on_the_products_loop

@@ -6,7 +6,6 @@ import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from loopback import node_id, tls_key, tls_seed
 from support import event_loop
 
 from consensus import messages
@@ -17,6 +16,7 @@ from node.peers.send_queue import PeerConnection
 from node.peers.streams import close_gently
 from node.peers.tls import make_context
 from node.replica.messages import CertificateAnnouncement, Cosignatures, stale_kind
+from unit.node.peers.loopback import node_id, tls_key, tls_seed
 
 LIMITS = PeerLimits(queue_messages_max=4, queue_bytes_max=1_000, bulk_bytes_min=100)
 

@@ -6,7 +6,22 @@ from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import pytest
-from loopback import (
+
+from consensus.messages import PROTOCOL_VERSION
+from node.peers import Peer, PeerUnavailable
+from node.peers.frames import (
+    FRAME_BYTES_MAX,
+    GOODBYE,
+    HELLO,
+    FrameType,
+    Goodbye,
+    frame,
+    frame_of,
+    read_frame,
+)
+from node.peers.tls import make_context
+from node.system.rate_limit import RateLimiter
+from unit.node.peers.loopback import (
     LEDGER,
     bare_listener,
     bare_member,
@@ -25,21 +40,6 @@ from loopback import (
     vouched_for,
     with_chain,
 )
-
-from consensus.messages import PROTOCOL_VERSION
-from node.peers import Peer, PeerUnavailable
-from node.peers.frames import (
-    FRAME_BYTES_MAX,
-    GOODBYE,
-    HELLO,
-    FrameType,
-    Goodbye,
-    frame,
-    frame_of,
-    read_frame,
-)
-from node.peers.tls import make_context
-from node.system.rate_limit import RateLimiter
 
 
 def goodbyes(frames: list[tuple[FrameType, bytes]]) -> list[Goodbye]:

@@ -9,17 +9,6 @@ from unittest.mock import Mock
 
 import pytest
 from demo.cluster import free_ports
-from loopback import (
-    Node,
-    bare_listener,
-    bare_member,
-    end_of,
-    hello,
-    make_node,
-    node_id,
-    on_the_products_loop,
-    running,
-)
 
 from node.peers import PeerLimits, PeerUnavailable, RpcError
 from node.peers.frames import (
@@ -54,6 +43,17 @@ from node.peers.rpc import (
     whole,
 )
 from node.system.rate_limit import RateLimiter
+from unit.node.peers.loopback import (
+    Node,
+    bare_listener,
+    bare_member,
+    end_of,
+    hello,
+    make_node,
+    node_id,
+    on_the_products_loop,
+    running,
+)
 
 CHUNK_BYTES = 50_000
 BULK_CHUNKS = 400

@@ -10,9 +10,15 @@ from cryptography.hazmat.primitives.asymmetric.ec import generate_private_key as
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from cryptography.x509.oid import NameOID
-from loopback import on_the_products_loop, tls_key, tls_seed, vouched_for, with_chain
 
 from node.peers.tls import anchor, make_context, own_certificate, peer_key
+from unit.node.peers.loopback import (
+    on_the_products_loop,
+    tls_key,
+    tls_seed,
+    vouched_for,
+    with_chain,
+)
 
 
 def shake_hands(

@@ -17,12 +17,12 @@ from support import id_tokens
 from contracts.issuers import Issuer
 from contracts.state import ISSUERS
 from ledger.codec import encode
+from node.exchange.errors import SignInRefused
 from node.privacy import id_token
 from node.privacy.id_token import (
     LOOKS_MAX,
     LOOKS_MS,
     LookupRateLimiter,
-    SignInRefused,
     VerifiedSubject,
     signed_in,
 )

@@ -57,7 +57,7 @@ def test_a_reader_that_ended_costs_lines_and_a_new_one_hears_how_many(tmp_path: 
 PROGRAM = """
 import logging, sys, threading, warnings
 import structlog
-from node.shell import logs
+from node.system import logs
 logs.configure()
 log = structlog.get_logger("concordat")
 print("ready")

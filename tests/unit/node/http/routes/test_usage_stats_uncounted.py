@@ -9,7 +9,7 @@ from support.in_process_cluster import founded
 
 from node.config import load_config
 from node.credentials.tokens import Tokens
-from node.http.app import make_app
+from node.server.app import make_app
 from node.server.wiring import running
 from node.tasks import usage_stats
 from node.tasks.usage_stats import FILE, TallyReader

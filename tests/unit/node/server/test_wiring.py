@@ -18,9 +18,9 @@ import node.server.main
 from node.config import Config, load_config
 from node.credentials.identity import mark_spent
 from node.errors import ConfigInvalid, Unavailable
-from node.http.app import make_app
 from node.peers.tls import own_certificate
 from node.runtime.node import Node
+from node.server.app import make_app
 from node.server.main import serve
 from node.server.wiring import running
 from node.tasks import health

@@ -13,7 +13,7 @@ from contracts.state import record_key_key
 from ledger import store_keys
 from ledger.codec import encode
 from node.admin.commands import main
-from node.admin.commands.common import explained
+from node.admin.commands.options import explained
 from node.admin.init import enrol_without_node, make_guest
 from node.config import load_config
 from node.credentials.identity import load_genesis, load_identity

@@ -11,7 +11,7 @@ import uvicorn
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 
 from node.http.admission import connection_limit
-from node.http.app import make_app
+from node.server.app import make_app
 from node.system.listener import ConnectionSlot, Listener
 from node.tasks.department import Department
 

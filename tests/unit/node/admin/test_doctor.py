@@ -296,7 +296,7 @@ def test_a_folder_that_the_user_may_not_enter_has_no_configuration(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """As in `sudo -u concordat concordat-node check` from /root."""
-    monkeypatch.setattr("node.admin.commands.common.INSTALLED", tmp_path / "node.toml")
+    monkeypatch.setattr("node.admin.commands.options.INSTALLED", tmp_path / "node.toml")
     look = os.stat
 
     def stat(path: Any, **options: Any) -> os.stat_result:
@@ -311,11 +311,11 @@ def test_a_folder_that_the_user_may_not_enter_has_no_configuration(
 @pytest.mark.parametrize(
     ("fault", "name"),
     [
-        ("doctor.load_config", "configuration"),
-        ("doctor.load_sources", "sources"),
-        ("doctor.faults_of", "sources"),
-        ("doctor.load_genesis", "node"),
-        ("checks.load_identity", "keys"),
+        ("admin.doctor.load_config", "configuration"),
+        ("admin.doctor.load_sources", "sources"),
+        ("admin.doctor.faults_of", "sources"),
+        ("admin.doctor.load_genesis", "node"),
+        ("tasks.health_checks.load_identity", "keys"),
     ],
 )
 def test_a_check_that_has_a_fault_itself_fails_and_leaves_a_verdict(
@@ -326,7 +326,7 @@ def test_a_check_that_has_a_fault_itself_fails_and_leaves_a_verdict(
 
     (folder / "x.csv").write_text("flat\n1\n")
     add(folder, SOURCE + 'kind = "csv"\npath = "x.csv"')
-    monkeypatch.setattr(f"node.operator.{fault}", raises)
+    monkeypatch.setattr(f"node.{fault}", raises)
     command = ["doctor", "--json", "--config", str(folder / "node.toml")]
     done = CliRunner().invoke(main, command)
     failed = [each for each in json.loads(done.stdout)["checks"] if "RuntimeError" in each["text"]]

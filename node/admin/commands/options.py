@@ -59,5 +59,6 @@ def _fail(error: Exception, remedy: str) -> NoReturn:
 
 
 def print_error(error: Exception, remedy: str) -> None:
+    """Print an error and its remedy to standard error."""
     text = f"error: {error}\n  what to do: {remedy}"
     click.echo(visible(text, kept="\n\t"), err=True)
