@@ -108,6 +108,7 @@ def told(form: Any) -> tuple[str, Mapping[str, str]]:
     prose = ""
     for each in filter(is_struct, reversed(form.__mro__)):
         text = " ".join((inspect.getdoc(each) or "").split()).replace("None", "nil")
+        text = text.replace(" Attributes: ", " ")
         name = "|".join(each.__struct_fields__) or "$"
         prose, *parts = re.split(rf"(?:^|(?<=[.;] ))((?:(?:{name}), )*(?:{name})): ", text)
         for names, meaning in zip(parts[::2], parts[1::2], strict=True):

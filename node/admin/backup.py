@@ -362,7 +362,7 @@ def _prove(vault: Path, identity: Identity, *, is_copy: bool = False) -> None:
 def read_backup(file: BinaryIO, key: RecoveryKey) -> Backup:
     """Read a backup to its end, which proves that all of it opens.
 
-    Raises BackupCutOff, BackupDamaged, BackupNewer, BackupOfOthers.
+    Raises BackupTruncated, BackupDamaged, BackupNewer, WrongBackupKey.
     """
     parts: dict[str, bytes] = {}
     vault_bytes = 0

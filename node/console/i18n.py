@@ -293,8 +293,15 @@ def _plain(term: str) -> str:
 
 METHODS = {".py": "python", ".html": "jinja2.ext:babel_extract"}
 OPTIONS = {"newstyle_gettext": "true", "trimmed": "true"}
-KEYWORDS = {"_": None, "self": None, "N_": None, "Text": None, "gettext": None, "ngettext": (1, 2)}
-MARKS = re.compile(r"\b(_|N_|Text)\(|{% trans")
+KEYWORDS = {
+    "_": None,
+    "self": None,
+    "N_": None,
+    "LocalizedText": None,
+    "gettext": None,
+    "ngettext": (1, 2),
+}
+MARKS = re.compile(r"\b(_|N_|LocalizedText)\(|{% trans")
 """A file without any of them has no texts."""
 
 

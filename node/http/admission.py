@@ -198,7 +198,6 @@ class AdmissionMiddleware:
             return
         service, token = await self._authenticate(path, headers)
         scope["state"].update(service=service, token=token)
-        _check_no_upgrade(scope, headers)
         with self._slot(scope, holder(service.author.department, token.name)) as principal:
             if path.startswith(UPLOAD_PREFIX):
                 await self._api(scope, receive, send)
@@ -311,15 +310,6 @@ class AdmissionMiddleware:
             body += chunk
             if not message.get("more_body", False):
                 return bytes(body)
-
-
-def _check_no_upgrade(scope: Scope, headers: Headers) -> None:
-    """Reject a write that offers a protocol upgrade, as Java's HTTP client does by default.
-
-    Uvicorn's parser drops the body of such a request, which would then run with default values.
-    """
-    if "upgrade" in headers and scope["method"] not in ("GET", "HEAD"):
-        raise Problem("malformed-request", "the Upgrade header is not supported")
 
 
 def _body_too_large(bytes_max: int) -> Problem:

@@ -57,10 +57,10 @@ QUERY: Schema = {
 }
 
 TYPED: dict[tuple[str, str], Schema] = {
-    ("ExchangeWanted", "query"): QUERY,
-    ("AskedExchange", "query"): QUERY,
+    ("ExchangeRequestBody", "query"): QUERY,
+    ("ExchangeSummary", "query"): QUERY,
     ("GrantView", "limits"): {"$ref": "#/components/schemas/GrantLimits"},
-    ("PendingView", "request"): {"$ref": "#/components/schemas/GrantWanted"},
+    ("PendingView", "request"): {"$ref": "#/components/schemas/GrantRequestBody"},
 }
 """Schemas of members that the framework describes only as objects of any kind."""
 

@@ -94,11 +94,6 @@ PROBLEMS: dict[str, Kind] = {
         "Correct what is named.",
     ),
     "body-too-large": Kind(413, "The body is larger than this node takes.", "Send less at once."),
-    "malformed-request": Kind(
-        400,
-        "The node cannot read this as an HTTP request.",
-        "Send HTTP/1.1 without an Upgrade header. In Java, select HttpClient.Version.HTTP_1_1.",
-    ),
     "already-changed": Kind(
         409,
         "This has changed since the page was opened.",

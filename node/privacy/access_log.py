@@ -62,7 +62,7 @@ DESCRIPTION = Description(
 """The dataset that a department publishes for it."""
 
 TOLD = "told-uses"
-"""The method: takes ToldWanted. Returns what this department knows of its own requests."""
+"""The method: takes UseDetailsRequest. Returns what this department knows of its own requests."""
 
 TOLD_MAX = 1_000
 """Limit of the exchanges about which one question asks."""

@@ -41,10 +41,10 @@ from node.runtime.node import Node
 from node.system.threads import in_thread
 
 ASK = "persons-question"
-"""The method: takes AskWanted. Returns nothing once the question is on disk."""
+"""The method: takes InquiryRequest. Returns nothing once the question is on disk."""
 
 ANSWERS = "persons-answers"
-"""The method: takes AnswersWanted. Returns the person's questions to this department."""
+"""The method: takes RepliesRequest. Returns the person's questions to this department."""
 
 TOPIC = "person"
 """Of a person's question on the ledger (`contracts.inquiries`)."""

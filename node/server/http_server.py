@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import anyio.to_thread
 import uvicorn
-from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from node.http.admission import connection_limit
 from node.server.app import make_app
@@ -49,6 +49,7 @@ class AppServer:
     ) -> None:
         config = uvicorn.Config(
             make_app(service),
+            http="h11",
             ws="none",
             lifespan="off",
             log_config=None,
@@ -94,8 +95,12 @@ class _EmbeddedServer(uvicorn.Server):
         yield
 
 
-class _CountedProtocol(HttpToolsProtocol):
-    """Uvicorn's protocol, holding a slot of the connection cap while the connection is open."""
+class _CountedProtocol(H11Protocol):
+    """Uvicorn's protocol, holding a slot of the connection cap while the connection is open.
+
+    The h11 parser is slower than httptools, but it bounds the size of the headers, and it keeps the
+    body of a request that offers `Upgrade: h2c`, as Java's HTTP client does by default.
+    """
 
     def __init__(self, server: uvicorn.Server, slot: ConnectionSlot) -> None:
         super().__init__(server.config, server.server_state, app_state={"connection": slot})

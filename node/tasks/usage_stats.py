@@ -248,7 +248,7 @@ class LastCounted:
 class TallyReader:
     """The reader of a node's tallies. Safe from any thread; each question blocks for milliseconds.
 
-    Questions raise NotCounted while there is no file yet. Times are Unix time in milliseconds. A
+    Questions raise StatsNotReady while there is no file yet. Times are Unix time in milliseconds. A
     period has whole minutes if it lies in the last two days, and whole local days otherwise: those
     that `since_ms` and the moment before `until_ms` are in, and all between them.
     """

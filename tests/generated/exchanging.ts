@@ -7,7 +7,7 @@ declare const process: { env: Record<"URL" | "TOKEN" | "GRANT" | "PURPOSE", stri
 const { URL: baseUrl, TOKEN: token, GRANT: grant_id, PURPOSE: purpose } = process.env;
 const node = createClient<paths>({ baseUrl, headers: { Authorization: `Bearer ${token}` } });
 // Named with its type, so that the compiler refuses members that the node does not know.
-const body: components["schemas"]["ExchangeWanted"] = {
+const body: components["schemas"]["ExchangeRequestBody"] = {
   grant_id,
   purpose,
   case: "A-1",

@@ -33,17 +33,17 @@ from typing import Any
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
-for each in ("", "client", "examples", "tests", "tests/unit/contracts"):
+for each in ("", "client", "examples", "tests"):
     sys.path.insert(0, str(ROOT / each))
 
 from apps.elected import chain_of, elected, proofs_after  # noqa: E402
 from concordat_client import Client  # noqa: E402
 from demo.cluster import Cluster, program, run  # noqa: E402
 from faults.load import offer, settled, wait_for  # noqa: E402
-from golden import golden_ledger  # noqa: E402
 from support.forged_ledgers import Branch, write_store  # noqa: E402
 from support.in_process_cluster import found_here, recovery_of  # noqa: E402
 from unit.contracts.council import NEWCOMER, Council  # noqa: E402
+from unit.contracts.golden import golden_ledger  # noqa: E402
 from unit.contracts.harness import STRANGER  # noqa: E402
 from vectors.proof_files import golden_proofs, golden_shown  # noqa: E402
 

@@ -118,7 +118,6 @@ MANY = "Content-Length: 200001\r\n\r\n[" + "1," * 100_000
     [
         (200, f"GET /healthz HTTP/1.1\r\n{HOST}\r\n"),
         (200, f"GET /v1/datasets HTTP/1.0\r\n{TOKEN}\r\n"),
-        (400, f"POST /v1/grants HTTP/1.1\r\n{TOKEN}Connection: Upgrade\r\nUpgrade: h2c\r\n\r\n"),
         (401, f"GET /v1/status HTTP/1.1\r\n{HOST}\r\n"),
         (401, f"OPTIONS * HTTP/1.1\r\n{HOST}\r\n"),
         (401, f"POST /v1/grants HTTP/1.1\r\n{HOST}Content-Length: 4000000\r\n\r\n"),

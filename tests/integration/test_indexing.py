@@ -11,7 +11,6 @@ import pytest
 from demo.cluster import Cluster
 from support import event_loop
 from support.in_process_cluster import found_here
-from unit.node.exchange.test_subject_tags import asked_for, known_to
 
 from audit.proofs.check import check_proof
 from audit.usage_index import OpenedTags, due, extended, result, uses_of
@@ -20,6 +19,7 @@ from contracts.grants import grant
 from contracts.subjects import subject_tag
 from contracts.usage_index import IndexState, newest_index
 from integration.test_gateway import Pair, run
+from integration.test_subject_tags import asked_for, known_to
 from ledger.genesis import Setting
 from node.config import load_config
 from node.exchange.vault import ProviderEntry

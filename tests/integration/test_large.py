@@ -206,7 +206,6 @@ MEMORY = """
 import asyncio, sys
 from dataclasses import replace
 from pathlib import Path
-sys.path.insert(0, "tests/integration")
 from integration.test_gateway import Pair, run
 from integration.test_large import LONG_MS, fill, limit, names_of
 

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 from demo.cluster import Cluster, Department
 from faults.load import Load, check_all, verify, wait_for
-from integration.test_governing import with_delegate
 from support.patched_versions import changed_version
 from support.proposals import decided
 from support.releases import VERSIONS, install
 
 from audit.sources import leveldb
 from cli.output import Failure
+from integration.test_governing import with_delegate
 from ledger import store_keys
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]

@@ -5,6 +5,7 @@ from typing import cast
 
 from node.http.app import make_routes
 from node.http.openapi import describe
+from node.tasks.department import Department
 
 APP = make_routes(cast("Department", SimpleNamespace()))
 """The application. It needs no node to name its routes."""

@@ -6,10 +6,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from golden import ends, golden_ledger
 
 from contracts.registry import CONTRACTS
 from ledger.records import parse_leaf
+from unit.contracts.golden import ends, golden_ledger
 
 HEIGHT, TREE_SIZE = 77, 168
 TREE_ROOT = "a5229125f3bfdc822cac3ace94eefa8f381b58020bf9b26abeb73d263cdfcb2f"
@@ -33,7 +33,7 @@ def test_the_golden_ledger_has_every_kind_of_record() -> None:
 @pytest.mark.parametrize("seed", ["0", "1", "4294967295"])
 def test_the_golden_ledger_ends_there_under_any_hash_seed(project: Path, seed: str) -> None:
     here = Path(__file__).parent
-    folders = [str(folder) for folder in (project, project / "tests", here)]
+    folders = [str(folder) for folder in (project, project / "tests")]
     environment = os.environ | {"PYTHONHASHSEED": seed, "PYTHONPATH": os.pathsep.join(folders)}
     run = subprocess.run(
         [sys.executable, str(here / "golden.py")],

@@ -30,6 +30,7 @@ from node.config import HttpSection
 from node.credentials.tokens import Tokens
 from node.runtime.metrics import Metrics
 from node.server.app import make_app
+from node.tasks.department import Department
 
 
 class Snapshot(Branch):
