@@ -1,27 +1,17 @@
-"""Audit: checks a ledger from its bytes. It trusts the genesis file alone, and no node.
+"""Independent verification of a ledger and reporting on it, trusting only the genesis file.
 
-It shares formats and contracts with the node, but no consensus or storage code.
+This package shares formats and contracts with the node, but no consensus or storage code. Start
+with `audit.verify.verifier`.
 
-    verify     the numbered steps, from genesis to the newest certificate
-    findings   every finding: its code, its meaning, what to do
-    replay     executes a ledger again, and makes every stored key that follows from it
-    proofs     proves one statement about a ledger in a file that stands alone
-    export     writes a ledger as static files for transparency-log tools
-    forks      compares two ledgers: same, prefix or fork, and where
-    signed     reads from stores what nodes have signed
-    admissions proves which department answers for a node that joined later
-    blame      finds nodes that signed two statements of which no honest node signs both
-    evidence   shows two such statements in a file that stands alone
-    clocks     compares block times with their signers' clocks
-    gaps       compares both halves of every exchange
-    tables     makes tables of a ledger by executing it again
-    tallies    counts who read how much, from certified blocks
-    alerts     finds what stands out in these counts
-    questions  answers auditors' questions in SQL over these tables
-    listed     proves that an answer about readers is complete
-    reach      finds who can have seen which data, also through derived data
-    graph      finds circles and irreplaceable providers in the sharing graph
-    drawing    draws the sharing graph
-    memory     keeps the last checkpoint that this auditor has seen of each ledger
-    sources    reads a ledger's bytes from a data directory, an export or a running node
+    verify/         verifies a whole ledger, from genesis to the newest certificate
+    sources/        reads a ledger from a data directory, a ledger export or a running node
+    proofs/         builds and verifies self-contained proofs of single statements
+    evidence/       detects forks and equivocation, and writes evidence files
+    reports/        SQL queries, reconciliation, lineage, usage statistics and alerts
+    cedar           evaluates Cedar policies deterministically
+    export          writes a ledger as static files (C2SP tlog-tiles)
+    id_prefix       resolves abbreviated ids
+    ledger_reader   iterates over a ledger's blocks, records and exchange items
+    openings        the openings of commitments that a provider discloses to an auditor
+    usage_index     builds and recounts a provider's usage index
 """

@@ -13,7 +13,7 @@ lead to the certified root.
 
 from collections.abc import Iterator
 
-from audit.evidence.forks import Readable, all_leaves
+from audit.evidence.forks import KeyValueReader, iter_all_leaves
 from audit.ledger_reader import attachment
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
@@ -43,7 +43,7 @@ class Unexportable(Exception):
         self.remedy = remedy
 
 
-def exported(source: Readable, genesis: GenesisFile) -> Iterator[tuple[str, bytes]]:
+def exported(source: KeyValueReader, genesis: GenesisFile) -> Iterator[tuple[str, bytes]]:
     """Yield paths and contents of files, the checkpoint last.
 
     Raises Unexportable, Unreadable, and Malformed if a leaf is missing.
@@ -70,9 +70,9 @@ def exported(source: Readable, genesis: GenesisFile) -> Iterator[tuple[str, byte
     yield "checkpoint", newest.to_note().to_bytes()
 
 
-def _certificates(source: Readable) -> Iterator[Certificate]:
+def _certificates(source: KeyValueReader) -> Iterator[Certificate]:
     """Yield the certificates that the leaves cover."""
-    size = sum(1 for _ in all_leaves(source))
+    size = sum(1 for _ in iter_all_leaves(source))
     for _, value in source.scan(
         store_keys.certificate_key(Height(0)), bytes([store_keys.CERTIFICATE[0] + 1])
     ):
@@ -84,12 +84,12 @@ def _certificates(source: Readable) -> Iterator[Certificate]:
             yield certificate
 
 
-def _tree(source: Readable, certificate: Certificate) -> Iterator[tuple[str, bytes]]:
+def _tree(source: KeyValueReader, certificate: Certificate) -> Iterator[tuple[str, bytes]]:
     edge = RightEdge(TreeSize(0), [])
     tree = CompactRange()
     bundle: list[bytes] = []
     index = 0
-    for leaf, _ in zip(all_leaves(source), range(certificate.tree_size), strict=False):
+    for leaf, _ in zip(iter_all_leaves(source), range(certificate.tree_size), strict=False):
         bundle.append(leaf)
         if len(bundle) < TILE_WIDTH:
             continue

@@ -2,7 +2,7 @@
 
 from itertools import islice
 
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from contracts.state import grant_key, proposal_key, record_key_key
 from ledger import store_keys
 
@@ -18,7 +18,7 @@ KEYS = {
 """The store's key prefix of each kind of id."""
 
 
-def ids_of(source: Readable, text: str, *, what: str) -> list[str]:
+def ids_of(source: KeyValueReader, text: str, *, what: str) -> list[str]:
     """Return at most two ids of this kind that begin with `text`, lower-case hexadecimal."""
     prefix, half = KEYS[what], len(text) % 2
     first, last = (prefix + bytes.fromhex(text + half * digit) for digit in "0f")

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 import msgspec
 
-from audit.evidence.forks import Readable, all_leaves
-from audit.verify.segment_reader import with_attached
+from audit.evidence.forks import KeyValueReader, iter_all_leaves
+from audit.verify.segment_reader import with_attachment
 from contracts.exchanges import (
     Acknowledgement,
     Denial,
@@ -21,11 +21,11 @@ from contracts.exchanges import (
     Void,
     parse_item,
 )
-from contracts.grants import GrantRequest, narrowed
+from contracts.grants import GrantRequest, intersect_approval
 from contracts.limits import Limits
 from contracts.registry import CONTRACTS
 from ledger import store_keys
-from ledger.attachments import attached_fault, parse_items
+from ledger.attachments import attachment_error, parse_items
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.errors import Malformed
 from ledger.records import Record, parse_leaf
@@ -80,7 +80,7 @@ class Grants:
             return
         body = CONTRACTS[kind].body.decode(bytes(record.header.body))
         if kind == "dataset.publish":
-            if body.carried == "elsewhere":
+            if body.delivery == "external":
                 self._elsewhere.add((record.header.department, body.name))
             return
         if kind == "subjects.key":
@@ -89,7 +89,7 @@ class Grants:
         if kind == "grant.approve":
             versions = self._versions.get(body.grant_id, [])
             if body.part is not None and 1 <= body.version <= len(versions):
-                left = narrowed(versions[body.version - 1], body.part)
+                left = intersect_approval(versions[body.version - 1], body.part)
                 if not isinstance(left, str):
                     versions[body.version - 1] = left
             return
@@ -131,13 +131,13 @@ class Grants:
         return version.limits
 
 
-def blocks(source: Readable) -> Iterator[tuple[BlockHeader, list[tuple[int, Record]]]]:
+def blocks(source: KeyValueReader) -> Iterator[tuple[BlockHeader, list[tuple[int, Record]]]]:
     """Yield each block's header and its records with their leaf indexes, in the ledger's order.
 
     Raises Malformed if the ledger lacks a block.
     """
     records: list[tuple[int, Record]] = []
-    for index, data in enumerate(all_leaves(source)):
+    for index, data in enumerate(iter_all_leaves(source)):
         leaf = parse_any_leaf(data)
         if isinstance(leaf, BlockHeader):
             yield leaf, records
@@ -146,7 +146,7 @@ def blocks(source: Readable) -> Iterator[tuple[BlockHeader, list[tuple[int, Reco
             records.append((index, parse_leaf(data)))
 
 
-def whole_blocks(source: Readable) -> Iterator[tuple[BlockHeader, list[Record]]]:
+def whole_blocks(source: KeyValueReader) -> Iterator[tuple[BlockHeader, list[Record]]]:
     """Yield each block's header and its records, with the attachments that the ledger has.
 
     Raises Malformed if the ledger lacks a block.
@@ -155,7 +155,7 @@ def whole_blocks(source: Readable) -> Iterator[tuple[BlockHeader, list[Record]]]
         whole = []
         for index, record in records:
             attached = source.get(store_keys.attached_key(LeafIndex(index)))
-            whole.append(record if attached is None else with_attached(record, attached))
+            whole.append(record if attached is None else with_attachment(record, attached))
         yield header, whole
 
 
@@ -174,17 +174,17 @@ def lines(record: Record) -> Sequence[ReceiptLine | Line]:
     return found
 
 
-def attachment(source: Readable, index: int, record: Record) -> bytes | None:
+def attachment(source: KeyValueReader, index: int, record: Record) -> bytes | None:
     """Return a record's attachment, or None if it is missing or does not match its header."""
     attached = source.get(store_keys.attached_key(LeafIndex(index)))
     announced = record.header.attached
-    if attached is None or announced is None or attached_fault(announced, attached) is not None:
+    if attached is None or announced is None or attachment_error(announced, attached) is not None:
         return None
     return attached
 
 
 def items_of(
-    source: Readable, index: int, record: Record
+    source: KeyValueReader, index: int, record: Record
 ) -> list[tuple[ReceiptLine | Line, Sequence[bytes]]] | None:
     """Return the record's items by line, or None if they are missing or do not match its header."""
     attached = attachment(source, index, record)

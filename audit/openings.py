@@ -14,7 +14,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from audit.proofs.format import HexId, Json
+from audit.proofs.format import HexId, JsonObject
 from ledger.errors import Malformed
 
 OPENING_BYTES_MAX = 16 * 1024 * 1024
@@ -24,7 +24,7 @@ OPENING_BYTES_MAX = 16 * 1024 * 1024
 HexProof = Annotated[str, Meta(pattern=r"\A[0-9a-f]{160}\Z")]
 
 
-class Asked(Json, frozen=True):
+class Asked(JsonObject, frozen=True):
     """The request, as its commitment contains it.
 
     proofs: of the tags of the subjects whom the query names, by identifier (`contracts.subjects`).
@@ -36,7 +36,7 @@ class Asked(Json, frozen=True):
     proofs: dict[str, HexProof]
 
 
-class Opening(Json, frozen=True):
+class Opening(JsonObject, frozen=True):
     """One exchange of the provider that shows it.
 
     tags: each once, in any order. blinding: of the receipt's tags.

@@ -11,7 +11,7 @@ and adds the receipts since the last time:
 |                | newest epoch of their tags, 8 bytes                                 |
 | `i` key, number| one item of the list of uses at a key                               |
 | `p` path       | page of the tree (`ledger.state_tree`)                              |
-| `u` place      | SubjectUses of the key at this place                                |
+| `u` place      | IndexEntry  of the key at this place                                |
 | `n`            | number of receipts whose tags could not be shown, 8 bytes           |
 """
 
@@ -25,24 +25,24 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta
 
 from audit.ledger_reader import read_item
-from contracts.catalogue import FieldName, dataset
+from contracts.catalogue import FieldName, get_dataset
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, subjects_root
-from contracts.grants import Grant, grant, tags_key
-from contracts.limits import stepped
+from contracts.grants import Grant, get_grant, get_subject_tag_key
+from contracts.limits import round_up_count
 from contracts.registry import CONTRACTS
 from contracts.state import View, datasets_list, grants_list, receipts_list
-from contracts.subjects import proved_tag, tag_of, tag_proof
+from contracts.subjects import tag_from_proof, tag_proof, verify_tag_proof
 from contracts.usage_index import (
-    COVERED,
-    COVERED_BYTES,
-    USE_BYTES,
+    ACCESS_ITEM_BYTES,
+    COVERED_GRANT_BYTES,
+    COVERED_GRANTS_KEY,
+    IndexEntry,
+    IndexKey,
     IndexState,
-    SubjectUses,
-    UsesKey,
-    disclosed,
-    parse_uses,
+    encode_access_item,
+    is_disclosed,
+    parse_index_entry,
     untagged_key,
-    use_of,
 )
 from ledger.attachments import parse_items
 from ledger.blocks import parse_block_header
@@ -56,7 +56,7 @@ from ledger.state_tree import (
     StateTree,
     check_absence,
     check_presence,
-    half_byte,
+    nibble,
     parse_page,
     path_of,
 )
@@ -65,8 +65,8 @@ from ledger.store_keys import (
     attached_key,
     find_header,
     find_record,
+    hash_key,
     list_item_key,
-    place_of,
     read_leaf,
     read_number,
 )
@@ -123,13 +123,13 @@ def due(ledger: Get, view: View, store: Get, *, provider: str, until_ms: int) ->
     index. Raises Malformed if the ledger lacks a record's items.
     """
     for known in _grants(ledger, view, provider):
-        if not disclosed(known, until_ms):
+        if not is_disclosed(known, until_ms):
             continue
         grant_id = known.grant_id
         reached = store(_GRANT + grant_id) or bytes(24)
         covered = read_number(reached[8:16])
         for number in range(read_number(reached[:8]), known.receipts.count):
-            key = list_item_key(place_of(receipts_list(grant_id)), number=number)
+            key = list_item_key(hash_key(receipts_list(grant_id)), number=number)
             item = ledger(key)
             assert item is not None, "a list has as many items as its head says"
             found = _line(ledger, item, until_ms)
@@ -145,11 +145,11 @@ def due(ledger: Get, view: View, store: Get, *, provider: str, until_ms: int) ->
 def _grants(ledger: Get, view: View, provider: str) -> Iterator[Grant]:
     """Yield the grants on a provider's datasets that name persons."""
     for name in (each.decode("ascii") for each in _items(ledger, datasets_list(provider))):
-        offered = dataset(view, provider, name)
+        offered = get_dataset(view, provider, name)
         if offered is None or offered.subject_field is None:
             continue
         for grant_id in _items(ledger, grants_list(provider, name)):
-            known = grant(view, grant_id)
+            known = get_grant(view, grant_id)
             assert known is not None, "a listed grant is in the state"
             yield known
 
@@ -191,7 +191,7 @@ def _line(
         record.header.ledger_id,
         body.lines[line].subjects_epoch,
         [
-            (use_of(record.record_id, first + at), receipt)
+            (encode_access_item(record.record_id, first + at), receipt)
             for at, receipt in enumerate(map(read_item, items))
             if isinstance(receipt, Receipt)
         ],
@@ -213,7 +213,7 @@ def opened_tags(
     ledger_id: bytes, receipt: Receipt, shown: OpenedTags | None
 ) -> Sequence[bytes] | None:
     """Return the tags that a provider shows, or None if the receipt does not commit to them."""
-    if shown is None or receipt.subjects != stepped(len(shown.tags)):
+    if shown is None or receipt.subjects != round_up_count(len(shown.tags)):
         return None
     root = subjects_root(ledger_id, shown.blinding, shown.tags, count=receipt.subjects)
     fits = root == receipt.subjects_root and len(set(shown.tags)) == len(shown.tags)
@@ -242,10 +242,10 @@ def extended(store: Get, line: Due, shown: Sequence[OpenedTags | None]) -> dict[
     values: dict[bytes, bytes] = {}
     for key, items in added.items():
         before = uses_of(store, key)
-        for number, item in enumerate(items, before.uses.count):
+        for number, item in enumerate(items, before.accesses.count):
             writes[_ITEM + key + _bytes(number)] = item
-        values[key] = encode(SubjectUses(key, before.uses.append(items)))
-        writes[_USES + place_of(key)] = values[key]
+        values[key] = encode(IndexEntry(key, before.accesses.append(items)))
+        writes[_USES + hash_key(key)] = values[key]
     pages = _tree(store).update(values).pages
     return writes | {_PAGE + path: page for path, page in pages.items()}
 
@@ -256,15 +256,15 @@ def completed(ledger: Get, view: View, store: Get, provider: str) -> dict[bytes,
     for grant_id in sorted(known.grant_id for known in _grants(ledger, view, provider)):
         reached = store(_GRANT + grant_id) or bytes(24)
         for epoch in range(1, read_number(reached[16:]) + 1):
-            key = tags_key(view, grant_id, epoch)
+            key = get_subject_tag_key(view, grant_id, epoch)
             assert key is not None, "a receipt's epoch has begun"
             items.append(grant_id + _bytes(epoch) + key)
-    value = SubjectUses(COVERED, EMPTY_LIST.append(items))
-    if value == uses_of(store, COVERED):
+    value = IndexEntry(COVERED_GRANTS_KEY, EMPTY_LIST.append(items))
+    if value == uses_of(store, COVERED_GRANTS_KEY):
         return {}
-    writes = {_ITEM + COVERED + _bytes(at): item for at, item in enumerate(items)}
-    writes[_USES + place_of(COVERED)] = encode(value)
-    pages = _tree(store).update({COVERED: encode(value)}).pages
+    writes = {_ITEM + COVERED_GRANTS_KEY + _bytes(at): item for at, item in enumerate(items)}
+    writes[_USES + hash_key(COVERED_GRANTS_KEY)] = encode(value)
+    pages = _tree(store).update({COVERED_GRANTS_KEY: encode(value)}).pages
     return writes | {_PAGE + path: page for path, page in pages.items()}
 
 
@@ -273,19 +273,19 @@ def result(store: Get) -> tuple[bytes, int]:
     return _tree(store).root(), _number(store, _UNOPENED)
 
 
-def uses_of(store: Get, key: bytes) -> SubjectUses:
+def uses_of(store: Get, key: bytes) -> IndexEntry:
     """Return the uses at a key, or an empty list if there are none."""
-    value = store(_USES + place_of(key))
-    return SubjectUses(key, EMPTY_LIST) if value is None else parse_uses(value)
+    value = store(_USES + hash_key(key))
+    return IndexEntry(key, EMPTY_LIST) if value is None else parse_index_entry(value)
 
 
 class ProvenUses(Format, frozen=True):
     """All uses at a key of an index, or that there are none, with the path to an index's root.
 
-    uses: items of the list, in order (`contracts.usage_index.SubjectUses`).
+    uses: items of the list, in order (`contracts.usage_index.IndexEntry`).
     """
 
-    key: UsesKey
+    key: IndexKey
     uses: Annotated[tuple[bytes, ...], Meta(max_length=USES_MAX)]
     proof: StateProof
 
@@ -294,7 +294,7 @@ class ProvenUses(Format, frozen=True):
         if not self.uses:
             check_absence(root, self.key, self.proof)
             return
-        value = SubjectUses(self.key, EMPTY_LIST.append(self.uses))
+        value = IndexEntry(self.key, EMPTY_LIST.append(self.uses))
         check_presence(root, self.key, encode(value), self.proof)
 
 
@@ -315,7 +315,7 @@ class PersonsUses(Format, frozen=True):
         identifier: the person's. key: of the grant's tags in this epoch. root: of the provider's
         index. Both are on the ledger.
         """
-        tag = proved_tag(key, self.grant_id, identifier, self.tag_proof)
+        tag = verify_tag_proof(key, self.grant_id, identifier, self.tag_proof)
         if tag is None or self.shown.key != self.grant_id + tag:
             raise ProofMismatch("uses", "the tag is not this person's")
         self.shown.check(root)
@@ -326,7 +326,7 @@ def persons_uses(
 ) -> PersonsUses:
     """Prove all uses of a person's data under a grant. prover: the key of the grant's tags."""
     proof = tag_proof(prover, grant_id, identifier)
-    return PersonsUses(grant_id, epoch, proof, proven_uses(store, grant_id + tag_of(proof)))
+    return PersonsUses(grant_id, epoch, proof, proven_uses(store, grant_id + tag_from_proof(proof)))
 
 
 class UnderGrant(Format, frozen=True):
@@ -360,12 +360,16 @@ class ShownUses(Format, frozen=True):
         known: the index up to `until_ms`, as it is on the ledger. Returns grants and epochs for
         which nothing is shown: the ledger has to show that their keys were lost.
         """
-        if known is None or self.covered.key != COVERED or self.identifiers != tuple(identifiers):
+        if (
+            known is None
+            or self.covered.key != COVERED_GRANTS_KEY
+            or self.identifiers != tuple(identifiers)
+        ):
             raise ProofMismatch("uses", "they are of no index on the ledger, or another person's")
         root = known.index.root
         self.covered.check(root)
         fits = len(self.uses) == len(identifiers) and all(map(_is_whole, chain(*self.uses)))
-        if not fits or any(len(item) != COVERED_BYTES for item in self.covered.uses):
+        if not fits or any(len(item) != COVERED_GRANT_BYTES for item in self.covered.uses):
             raise ProofMismatch("uses", "they are not as many as they should be")
         keys = {(item[:32], read_number(item[32:40])): item[40:] for item in self.covered.uses}
         missing = set()
@@ -446,10 +450,10 @@ def left_out(store: Get, theirs: Get, root: bytes, *, seed: int = 0) -> LeftOut 
     pages = Pages(lambda path: theirs(_PAGE + path), CACHED_PAGES_MAX)
     tree = StateTree(pages.get)
     for place in _differing(store, pages, mix):
-        key = parse_uses(store(_USES + place) or b"").key
+        key = parse_index_entry(store(_USES + place) or b"").key
         grant_id = key[:HASH_BYTES]
         own = [use for use in _listed(store, key) if untagged_key(grant_id, use) != key]
-        if key == COVERED or not own:
+        if key == COVERED_GRANTS_KEY or not own:
             continue
         try:
             tagged = _shown_uses(store, theirs, tree, key)
@@ -493,7 +497,7 @@ def _differing(
     if alone is None:
         others = parse_page(theirs.get(path))
     else:
-        others = {half_byte(alone, depth): alone} if alone else {}
+        others = {nibble(alone, depth): alone} if alone else {}
     slots = parse_page(store(_PAGE + path) or bytes(4))
     for number in mix.sample(list(slots), len(slots)):
         slot, other = slots[number], others.get(number, b"")
@@ -521,8 +525,8 @@ def shown_value(store: Get, key: bytes) -> bytes | None:
 
 def _listed(store: Get, key: bytes) -> Iterator[bytes]:
     """Yield the uses at a key, up to USES_MAX. The store may be another node's (`shown_value`)."""
-    size = COVERED_BYTES if key == COVERED else USE_BYTES
-    number, count = 0, min(uses_of(store, key).uses.count, USES_MAX)
+    size = COVERED_GRANT_BYTES if key == COVERED_GRANTS_KEY else ACCESS_ITEM_BYTES
+    number, count = 0, min(uses_of(store, key).accesses.count, USES_MAX)
     while number < count and (joined := store(_ITEM + key + _bytes(number))):
         for at in range(0, min(len(joined), size * (count - number)), size):
             yield joined[at : at + size]
@@ -535,7 +539,7 @@ def _tree(store: Get) -> StateTree:
 
 def _items(ledger: Get, list_key: bytes) -> Iterator[bytes]:
     """Yield the items of a list in the state, in order."""
-    place, number = place_of(list_key), 0
+    place, number = hash_key(list_key), 0
     while (item := ledger(list_item_key(place, number=number))) is not None:
         yield item
         number += 1

@@ -9,9 +9,9 @@ from typing import Any
 import click
 import httpx2
 
-from audit.sources.ca_bundle import AuthoritiesUnusable, authorities, remedy_for
+from audit.sources.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
 from audit.sources.paths import ExistingFile
-from audit.sources.tokens import NoToken, read_token
+from audit.sources.tokens import InvalidToken, read_token
 from cli.output import Failure
 
 TIMEOUT_S = 60.0
@@ -36,11 +36,11 @@ class Client:
                 headers={"Authorization": f"Bearer {token}"},
                 timeout=TIMEOUT_S,
                 trust_env=False,
-                verify=authorities(url),
+                verify=load_ca_bundle(url),
             )
         except httpx2.InvalidURL as error:
             raise Failure(f"{url} is no address: {error}", "Write http://HOST:PORT.") from None
-        except AuthoritiesUnusable as error:
+        except InvalidCaBundle as error:
             raise Failure(str(error), error.remedy) from None
 
     def get(self, path: str, **parameters: Any) -> Any:
@@ -175,7 +175,7 @@ def _unreached(url: str, error: httpx2.HTTPError) -> Failure:
     is_plain, is_cut = url.startswith("http:"), isinstance(error, httpx2.RemoteProtocolError)
     return Failure(
         f"{url} cannot be reached: {error or type(error).__name__}",
-        remedy_for(error) or (_NO_HTTP if is_plain and is_cut else _NO_ANSWER),
+        get_tls_remedy(error) or (_NO_HTTP if is_plain and is_cut else _NO_ANSWER),
         exit_code=3,
         code="no-answer" if is_sent else "",
     )
@@ -251,7 +251,7 @@ def connect(url: str, token: str | None) -> Client:
     """Make a client from the options, which is closed when the command ends. Raises Failure."""
     try:
         client = Client(url, read_token(token))
-    except NoToken as error:
+    except InvalidToken as error:
         raise Failure(str(error), error.remedy) from None
     click.get_current_context().call_on_close(client.close)
     return client

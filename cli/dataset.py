@@ -87,7 +87,7 @@ def dataset_propose(
     value = connect(url, token).get(f"/v1/sources/{name}")
     offer = value["offer"]
     if not offer["fields"]:
-        reasons = "".join(f"\n  {each}" for each in value["left_out"]) or " it has no columns"
+        reasons = "".join(f"\n  {each}" for each in value["skipped_columns"]) or " it has no columns"
         raise Failure(
             f"no field can hand over a column of {name}:{reasons}",
             "Correct the source or its settings in node.toml, then reload the node and ask again.",
@@ -103,7 +103,7 @@ def dataset_propose(
         emit_json(value)
         return
     table(name, ("field", "type"), [(each["name"], each["type"]) for each in offer["fields"]])
-    for each in value["left_out"]:
+    for each in value["skipped_columns"]:
         console.print(f"no field can hand over {each}", markup=False)
     if value["columns"]:
         pairs = ", ".join(

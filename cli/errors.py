@@ -5,7 +5,7 @@ import errno
 import duckdb
 
 from audit.sources import leveldb
-from audit.verify.verifier import Unreadable
+from audit.verify.verifier import SourceUnreadable
 from audit.verify.workers import WorkersUnavailable
 from cli.audit.open_ledger import unreadable
 from cli.output import Failure
@@ -16,7 +16,7 @@ _ABOUT_FILES = "Check the path, who may read and write there, and the space that
 
 def explained(error: Exception) -> Failure | None:
     """Explain an error and what to do, or return None for a defect or a closed output."""
-    if isinstance(error, Unreadable):
+    if isinstance(error, SourceUnreadable):
         return unreadable(error)
     if isinstance(error, LedgerError | WorkersUnavailable):
         return Failure(str(error), error.remedy)

@@ -10,7 +10,7 @@ from cli.lazy_group import LazyCommands
 from cli.output import Failure, JsonOption, console, emit_json, table
 from cli.write_options import DryOption
 from contracts.catalogue import INTEGER
-from contracts.refusals import moment
+from contracts.refusals import format_time
 
 
 @click.group(commands=LazyCommands({"import-xroad": "cli.import_xroad:import_xroad"}))
@@ -117,7 +117,7 @@ def exchange_find(
     rows = [
         (
             item["exchange_id"][:16],
-            moment(item["time_ms"]),
+            format_time(item["time_ms"]),
             item["failure"]["code"] if item["failure"] else f"received, height {item['height']}",
             item["dataset"],
             item["actor"],

@@ -19,7 +19,7 @@ from cli.output import (
     table,
 )
 from cli.write_options import Writer, writes
-from contracts.refusals import moment
+from contracts.refusals import format_time
 
 DAY_MS = 86_400_000
 HOUR_MS = 3_600_000
@@ -102,9 +102,9 @@ def _write(writer: Writer, path: str, body: Any, grant_id: str | None = None) ->
     if written is None:
         return
     value = writer.client.get(f"/v1/grants/{grant_id or written['record_id']}")
-    short, turn = value["grant_id"][:16], value["turn"]
+    short, turn = value["grant_id"][:16], value["next_action"]
     console.print(f"grant {value['grant_id']}: {_standing(value)}", markup=False)
-    if value["wanted"] is not None:
+    if value["original_request"] is not None:
         console.print(f"less than requested: {', '.join(_less(value))}", markup=False)
     if turn is not None:
         console.print(f"next: {_turn(turn)}: concordat {COMMANDS[turn['action']]} {short}")
@@ -113,7 +113,7 @@ def _write(writer: Writer, path: str, body: Any, grant_id: str | None = None) ->
                 f"The dataset's policy may have decided by now: concordat grant show {short}\n"
                 "It approves no second grant with limits. A steward decides that one."
             )
-    elif value["lets_through"]:
+    elif value["allows_exchange"]:
         get = f"concordat exchange get {short} --purpose {value['purpose']} --case CASE"
         console.print(f"next: {value['consumer']} gets data: {get} --where FIELD=VALUE")
 
@@ -128,7 +128,7 @@ def _has_policy(client: Client, value: dict[str, Any]) -> bool:
 
 def _less(value: dict[str, Any]) -> list[str]:
     """Name what a consumer requested and did not get."""
-    wanted = value["wanted"]
+    wanted = value["original_request"]
     left_out = [f"no {name}" for name in wanted["fields"] if name not in value["fields"]]
     limits = [
         f"{name} {limit}"
@@ -137,7 +137,7 @@ def _less(value: dict[str, Any]) -> list[str]:
     ]
     end = []
     if value["valid_until_ms"] != wanted["valid_until_ms"]:
-        end.append(f"until {moment(value['valid_until_ms'])}")
+        end.append(f"until {format_time(value['valid_until_ms'])}")
     return [
         *left_out,
         *limits,
@@ -172,7 +172,7 @@ def grant_list(
     \b
     concordat grant list --provider civil-affairs --status requested
     """
-    wanted = {"consumer": consumer, "provider": provider, "status": status, "waits_for": waits_for}
+    wanted = {"consumer": consumer, "provider": provider, "status": status, "awaiting": waits_for}
     items = list(connect(url, token).pages("/v1/grants", **wanted))
     if as_json:
         emit_json(items)
@@ -183,7 +183,7 @@ def grant_list(
             f"{item['provider']}/{item['dataset']}",
             item["consumer"],
             "overdue" if item["overdue"] else _standing(item),
-            _turn(item["turn"]),
+            _turn(item["next_action"]),
             item["purpose"],
             item["exchanges"],
             item["denied"],
@@ -262,7 +262,7 @@ def grant_history(url: str, token: str | None, grant_id: str, as_json: bool) -> 
         return
     rows = [
         (
-            moment(item["created_ms"]),
+            format_time(item["created_ms"]),
             item["kind"],
             item["department"],
             item["actor"],
@@ -513,7 +513,7 @@ def emergency_list(url: str, token: str | None, as_json: bool) -> None:
 
 def _standing(item: dict[str, Any]) -> str:
     """Tell if a grant allows exchanges, or why not."""
-    return str(item["status"] if item["status"] != "approved" else item["why_not"] or "active")
+    return str(item["status"] if item["status"] != "approved" else item["denial_code"] or "active")
 
 
 def _turn(turn: dict[str, Any] | None) -> str:
@@ -523,7 +523,7 @@ def _turn(turn: dict[str, Any] | None) -> str:
     words = f"{', '.join(turn['departments'])}: {turn['action']}"
     if turn["due_ms"] is None:
         return words
-    return f"{words} by {moment(turn['due_ms'])}"
+    return f"{words} by {format_time(turn['due_ms'])}"
 
 
 def _wanted(dataset_name: str, options: dict[str, Any]) -> dict[str, Any]:

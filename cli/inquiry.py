@@ -7,7 +7,7 @@ import click
 from cli.client import connect, node_options
 from cli.output import JsonOption, MomentType, console, emit_json, table
 from cli.write_options import Writer, writes
-from contracts.refusals import moment
+from contracts.refusals import format_time
 
 
 @click.group()
@@ -52,7 +52,7 @@ def question_ask(
         "since_ms": since_ms if since_ms is not None else time.time_ns() // 1_000_000,
         "reason": reason,
     }
-    written = writer.post("/v1/questions", body)
+    written = writer.post("/v1/inquiries", body)
     if written is not None:
         short = written["record_id"][:16]
         console.print(
@@ -62,12 +62,12 @@ def question_ask(
 
 
 @question.command("answer")
-@click.argument("question_id")
+@click.argument("inquiry_id")
 @click.option("--reason", required=True, help="The answer. Every member can read it.")
 @writes
-def question_answer(writer: Writer, question_id: str, reason: str) -> None:
+def question_answer(writer: Writer, inquiry_id: str, reason: str) -> None:
     """Answer a question to this department, as a steward."""
-    writer.post(f"/v1/questions/{question_id}/answer", {"reason": reason})
+    writer.post(f"/v1/inquiries/{inquiry_id}/reply", {"reason": reason})
 
 
 @question.command("list")
@@ -77,18 +77,18 @@ def question_answer(writer: Writer, question_id: str, reason: str) -> None:
 def question_list(url: str, token: str | None, is_open: bool, as_json: bool) -> None:
     """List questions and answers."""
     answered = False if is_open else None
-    items = list(connect(url, token).pages("/v1/questions", answered=answered))
+    items = list(connect(url, token).pages("/v1/inquiries", answered=answered))
     if as_json:
         emit_json(items)
         return
     rows = [
         (
-            item["question_id"][:16],
-            moment(item["time_ms"]),
-            item["by"],
+            item["inquiry_id"][:16],
+            format_time(item["time_ms"]),
+            item["opened_by"],
             item["department"],
             item["reason"],
-            item["answer"]["reason"] if item["answer"] else "",
+            item["reply"]["reason"] if item["reply"] else "",
         )
         for item in items
     ]

@@ -13,7 +13,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from contracts.refusals import moment, visible
+from contracts.refusals import escape_control_characters, format_time
 
 JsonOption = click.option("--json", "as_json", is_flag=True, help="One JSON value instead.")
 
@@ -34,7 +34,9 @@ class SafeConsole(Console):
 
     def render_str(self, text: str, **options: Any) -> Text:
         """Return a text without markup, and with escapes for characters that steer a screen."""
-        return super().render_str(visible(text.replace("\r\n", "\n"), kept="\n\t"), **options)
+        return super().render_str(
+            escape_control_characters(text.replace("\r\n", "\n"), preserve="\n\t"), **options
+        )
 
 
 console = SafeConsole(highlight=False, markup=False, emoji=False, soft_wrap=True)
@@ -90,8 +92,11 @@ def table(title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> 
     because others wrote them.
     """
     screen = console if console.is_terminal else _unbounded
-    cells = [[visible(_text(value)) for value in row] for row in rows]
-    upright = [[visible(name), *(row[at] for row in cells)] for at, name in enumerate(columns)]
+    cells = [[escape_control_characters(_text(value)) for value in row] for row in rows]
+    upright = [
+        [escape_control_characters(name), *(row[at] for row in cells)]
+        for at, name in enumerate(columns)
+    ]
     ids = [
         max(map(cell_len if name == "dataset" else _id_length, column))
         for name, column in zip(columns, upright, strict=True)
@@ -104,7 +109,9 @@ def table(title: str, columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> 
         for at in reversed(range(len(columns))):
             if not ids[at] and _width([least[each] for each in kept]) > screen.width:
                 kept.remove(at)
-    shown = Table(title=Text(visible(title), style="table.title"), title_justify="left")
+    shown = Table(
+        title=Text(escape_control_characters(title), style="table.title"), title_justify="left"
+    )
     for at in kept:
         width = (ids[at] or None) if is_narrow else None
         shown.add_column(Text(upright[at][0]), overflow="fold", width=width)
@@ -132,9 +139,13 @@ def fields(title: str, values: Mapping[str, Any]) -> None:
     longest = max((_id_length(_text(value)) for value in values.values()), default=0)
     names = max(map(cell_len, ("field", *values)))
     if longest and console.is_terminal and _width([names, longest]) > console.width:
-        console.print(Text(visible(title), style="table.title"))
+        console.print(Text(escape_control_characters(title), style="table.title"))
         for name, value in values.items():
-            console.print(Text(f"{visible(name)}: {visible(_text(value))}"))
+            console.print(
+                Text(
+                    f"{escape_control_characters(name)}: {escape_control_characters(_text(value))}"
+                )
+            )
         return
     table(title, ("field", "value"), list(values.items()))
 
@@ -151,7 +162,7 @@ def _text(value: Any) -> str:
 def _said(name: str, value: Any) -> tuple[str, Any]:
     """Return a field as people read it: a Unix time as a date, and no limit instead of 0."""
     if name.endswith("_ms") and isinstance(value, int) and value >= UNIX_MS_MIN:
-        return name.removesuffix("_ms"), moment(value)
+        return name.removesuffix("_ms"), format_time(value)
     return name, "no limit" if name.endswith("_max") and value == 0 else value
 
 

@@ -39,7 +39,7 @@ def policy_try(dataset: str, file: BinaryIO, url: str, token: str | None, as_jso
     permit(principal, action, resource)
     when { context.rows_max > 0 && context.rows_max <= 100 };
     """
-    items = connect(url, token).post(f"/v1/policies/{dataset}/try", _body(file))
+    items = connect(url, token).post(f"/v1/policies/{dataset}/simulate", _body(file))
     if as_json:
         emit_json(items)
         return

@@ -10,7 +10,7 @@ from typing import Any
 
 import click
 
-from audit.sources.paths import ExistingFolder
+from audit.sources.paths import ExistingDirectory
 from cli.client import Client, connect, node_options
 from cli.consortium.offline_signer import signed_record
 from cli.output import Failure, JsonOption, console, emit_json
@@ -84,7 +84,7 @@ class Writer:
     def _obstacle(self) -> str:
         """Say what the node waits for, if it knows."""
         try:
-            waits_for = self.client.get("/v1/status")["waits_for"]
+            waits_for = self.client.get("/v1/status")["not_ready_reason"]
         except Failure:
             return ""
         return f"\n  the node waits: {waits_for}" if waits_for else ""
@@ -94,7 +94,7 @@ def decides(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options of a command whose record a department without a node signs itself."""
     option = click.option(
         "--keys",
-        type=ExistingFolder,
+        type=ExistingDirectory,
         help="Sign with record.key in this folder, and not at the node. Any member's node takes "
         "that, with a token of role `app` or `steward`.",
     )

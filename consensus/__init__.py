@@ -1,106 +1,112 @@
-"""The Raft consensus algorithm (Ongaro and Ousterhout 2014), without input or output.
+"""The Raft consensus algorithm (Ongaro and Ousterhout 2014) as a sans-I/O state machine.
 
-A `Raft` object is one node of the cluster. It reads no clock and no disk, opens no socket and draws
-no random number. A driver does these things and calls it. This is a driver in short
-(tests/unit/consensus/test_driver.py is a whole one in 40 lines):
+A `Raft` object is one node of the cluster. It reads no clock, touches no disk or socket and draws
+no random numbers. A *driver* does all of that and calls it, as outlined here
+(tests/unit/consensus/test_driver.py has a complete driver in 40 lines):
 
     raft = Raft(node_id=…, settings=Settings(), storage=…, configuration=…, applied=…,
                 proposals=…, random_ticks=…)
 
     every tick              raft.tick()
     a message arrives       raft.step(sender, message)
-    data to agree on        raft.propose(data)
-    a read to confirm       raft.read_index(token)
+    data to replicate       raft.propose(data)
+    a linearizable read     raft.read_index(token)
     a connection opens      raft.reconnected(peer), raft.peer_version(peer, version)
-    messages get lost       raft.unreachable(peer), if the driver can tell
+    messages are lost       raft.unreachable(peer), if the driver can detect it
 
     after each of these, until both calls return nothing:
         ready = raft.ready()
-            send ready.messages           (they may be lost, doubled, late or out of order)
-            execute ready.committed       in order; after each raft.applied_to(index), and then
+            send ready.messages           (they may be lost, duplicated, delayed or reordered)
+            apply ready.committed         in order; after each, raft.applied_to(index), and then
                                           raft.adopt(configuration) if the entry changed it
-            answer ready.reads            once their index is executed
-            keep ready.evidence           for ever
-            fetch ready.snapshot          or a newer state; check it, execute or load it, then
+            serve ready.reads             once their index is applied
+            store ready.evidence          permanently
+            fetch ready.snapshot          or a newer state; verify and load it, then
                                           raft.install(point, configuration)
         unwritten = raft.take_unwritten()
-            write it, all or nothing, synced: hard state, entries, where the log begins, and the
-            removal of stored entries outside it; then raft.persisted(). One write at a time.
+            write it atomically and sync: hard state, entries, the log's start, and the removal of
+            stored entries outside the log; then raft.persisted(). One write at a time.
 
-    now and then            raft.compact(index) removes executed entries
-    to hand over, to stop   raft.transfer(target), raft.abdicate()
+    periodically            raft.compact(index) discards applied entries
+    to give up leadership   raft.transfer(target), raft.step_down()
 
-The driver's duties:
+The driver must:
 
-- It ends the node if a write fails (R42).
-- It proposes an empty entry as soon as `soft_state` says that this node leads.
-- It sets `changes_configuration` when it proposes an entry that changes the configuration.
-- It never executes an entry twice: it stores `applied` in the same write as the entry's effects.
-- It stores an installed state, `applied` and the next `take_unwritten` in one write (R40).
+- terminate the node if a write fails (R42);
+- propose an empty entry as soon as `soft_state` shows that this node is the leader;
+- set `changes_configuration` when it proposes a configuration change;
+- never apply an entry twice: store `applied` in the same write as the entry's effects;
+- store an installed snapshot, `applied` and the next `take_unwritten` in one write (R40).
 
-R1 to R53 are mistakes that implementations of Raft have made: docs/internals/pitfalls.md.
+R1 to R53 are bugs found in other Raft implementations: docs/internals/pitfalls.md.
 
-The core holds each message back until the data that the message rests on is durable:
+The core holds back each message until the state that it depends on is durable:
 
-| message                              | needs durable                                   |
+| message                              | must be durable first                           |
 |--------------------------------------|-------------------------------------------------|
-| Append, Heartbeat, SnapshotOffer,    | its term and vote (it led only after they were) |
-| TimeoutNow of a leader               |                                                 |
+| Append, Heartbeat, SnapshotOffer,    | the leader's term and vote (already durable     |
+| TimeoutNow                           | when it was elected)                            |
 | VoteRequest                          | the candidate's term and its vote for itself    |
 | VoteReply, granted                   | the voter's term and vote                       |
 | AppendReply                          | term, vote and the whole log: every entry up to |
-|                                      | its index, or the log's new beginning there     |
+|                                      | its index, or the log's new start there         |
 | PreVoteRequest, PreVoteReply,        | nothing                                         |
-| NewTerm, refusals, reads,            |                                                 |
+| NewTerm, rejections, reads,          |                                                 |
 | HeartbeatReply                       |                                                 |
-| counting one's own vote or copy      | the vote; the entry (R22)                       |
+| counting one's own vote or entry     | the vote; the entry (R22)                       |
 
-Members change by joint consensus, once the entry with the change has executed. `core` says why that
-is safe. A node that has left the voters still gets entries while the driver names it a learner.
+Membership changes use joint consensus and take effect when their entry is applied. `core` explains
+why that is safe. A removed voter still receives entries while the driver lists it as a learner.
 
-These names are enough to replay another implementation's scenarios and to check invariants after
-each step. tests/scenarios/adapter.py does that with etcd's scenarios.
+The following suffices to replay another implementation's scenarios and to check invariants after
+each step, as tests/scenarios/adapter.py does with etcd's scenarios.
 
 | to observe                         | read                                                        |
 |------------------------------------|-------------------------------------------------------------|
 | role, term, vote, leader           | `role`, `term`, `vote`, `leader`                            |
-| the log's marks                    | `compacted_index` ≤ `applied_index` ≤ `commit_index`        |
-|                                    | ≤ `last_index`; `stable_index` is what is durable of it     |
+| log indexes                        | `compacted_index` ≤ `applied_index` ≤ `commit_index`        |
+|                                    | ≤ `last_index`; `stable_index` is the last durable entry    |
 | the log                            | `entry(i)` for compacted_index < i ≤ last_index;            |
 |                                    | `term_at(i)` also at compacted_index, None outside          |
-| progress of every peer of a leader | `peers`, `progress(peer)`: `match`, `next`, `flow`,         |
+| a leader's progress for each peer  | `peers`, `progress(peer)`: `match`, `next`, `flow`,         |
 |                                    | `in_flight`, `in_flight_bytes`, `silent_ticks`, `offered`   |
 | membership                         | `configuration`: voters, incoming (while joint), learners   |
-| handing over, uncommitted bytes    | `transferee`, `uncommitted_bytes`                           |
-| waiting for a leader               | `election_timeout_ticks`, `election_elapsed_ticks`          |
+| transfer, uncommitted bytes        | `transferee`, `uncommitted_bytes`                           |
+| the election timer                 | `election_timeout_ticks`, `election_elapsed_ticks`          |
 
 | to cause                           | do                                                          |
 |------------------------------------|-------------------------------------------------------------|
-| a campaign, a heartbeat, a timeout | `campaign()`, `tick()`; `random_ticks` gives the timeout    |
-| messages lost, doubled, reordered  | the driver does this between two cores                      |
+| a campaign, a heartbeat, a timeout | `campaign()`, `tick()`; `random_ticks` sets the timeout     |
+| loss, duplication, reordering      | do this in the driver, between two cores                    |
 | a slow disk                        | call `persisted()` later                                    |
-| a crash                            | make a new `Raft` from the same storage                     |
-| a node that begins in the middle   | a storage whose `compacted()` is that place, `applied` the  |
-|                                    | same; a joining node begins empty and knows the members     |
-| a change of one voter              | the same two entries as any change: enter joint, leave it   |
-| a state that was sent, or failed   | `install` answers by itself; `reconnected(peer)` offers anew|
+| a crash                            | create a new `Raft` on the same storage                     |
+| a node that starts from a snapshot | a storage whose `compacted()` is that position, `applied`   |
+|                                    | equal to it; a new node starts empty and knows the members  |
+| a single-voter change              | the same two entries as any change: enter and leave joint   |
+| a snapshot that arrived, or failed | `install` acknowledges it; `reconnected(peer)` offers again |
 
-This implementation differs from etcd's on purpose:
+Deliberate differences from etcd's implementation:
 
 - Entries up to `last_index` can be read before they are durable. One write runs at a time.
-- A change of voters is refused until an entry of the term is committed (R28). Propose it again.
-- A leader that is voted out hands over and steps down.
+- A change of voters is refused until an entry of the current term is committed (R28).
+  Propose it again.
+- A leader that is removed from the voters transfers leadership and steps down.
 - A leader steps down as soon as it has not heard from a quorum for election_ticks.
-- A leader notices lost messages after a few answered heartbeats, or at once after `reconnected`.
-- There are no reads by lease.
+- A leader detects lost messages after a few heartbeat responses, or at once after `reconnected`.
+- There are no lease-based reads.
 
 The public interface is this package, `consensus.messages`, `consensus.memory` and
-`consensus.types`. It changes only with a line in CHANGELOG.md.
+`consensus.types`. Any change to it must be listed in CHANGELOG.md.
 
-Modules: `core` roles, terms and votes · `leading` the leader's work, progress of peers ·
-`following` the follower's work · `elections` · `reads` · `log` the log, and messages that wait for
-a write · `messages` · `ready` the output · `settings` · `types`, quorums · `memory` a store and
-proposals for tests and first drivers.
+Modules:
+
+- `core`: roles, terms and votes
+- `elections`: leader election rules, vote counting, the election timer
+- `leader`, `follower`: log replication and flow control
+- `reads`: linearizable reads (ReadIndex)
+- `log`: the log, and the outbox of messages that wait for a write
+- `messages`, `ready`, `settings`, `types`: wire messages, driver interface, settings, quorums
+- `memory`: in-memory storage and unsigned proposals, for tests and simple drivers
 """
 
 from consensus.core import Raft

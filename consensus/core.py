@@ -1,43 +1,50 @@
-"""The Raft state machine: roles, terms and votes. Other modules do the work of each role.
+"""The Raft state machine: roles, terms and votes. Role-specific logic is in other modules.
 
-| from          | on                                             | to                          |
-|---------------|------------------------------------------------|-----------------------------|
-| follower      | election timeout, may campaign                 | pre-candidate               |
-| follower      | its leader hands over to it                    | candidate, term + 1         |
-| pre-candidate | a quorum would vote for it                     | candidate, term + 1         |
-| candidate     | a quorum's votes, its own durable among them   | leader                      |
-| any           | a higher term that a majority signed           | follower of that term       |
-| (pre-)candidate | append or heartbeat of its term; outvoted    | follower                    |
-| leader        | no quorum heard from in an election timeout    | follower of the same term   |
-| leader        | a quorum finds its clock ahead                 | follower of the same term   |
-| leader        | it votes no more, and has handed over          | follower of the same term   |
+| from            | on                                             | to                        |
+|-----------------|------------------------------------------------|---------------------------|
+| follower        | election timeout, if it may campaign           | pre-candidate             |
+| follower        | its leader transfers leadership to it          | candidate, term + 1       |
+| pre-candidate   | pre-votes from a quorum                        | candidate, term + 1       |
+| candidate       | votes from a quorum, its own vote durable      | leader                    |
+| any             | a higher term that a majority signed           | follower of that term     |
+| (pre-)candidate | append or heartbeat of its term; election lost | follower                  |
+| leader          | no quorum heard from for an election timeout   | follower of the same term |
+| leader          | a quorum finds its clock ahead                 | follower of the same term |
+| leader          | removed from the voters, transfer finished     | follower of the same term |
 
-The term only rises, and only with the signed consents of a majority (`consensus.elections`, rule
-4). A new term begins with an empty vote. A node that steps down within a term keeps its vote (R3).
-The driver makes term and vote durable before any message that rests on them leaves.
+The term only increases, and only with the signed consents of a majority (`consensus.elections`,
+rule 4). A new term starts with no vote cast. A node that steps down within a term retains its vote
+(R3). The driver persists term and vote before any message that depends on them is sent.
 
-Membership changes by joint consensus (Raft §6): the voters C, then C and C' jointly, then C'. In
-the paper a configuration takes effect when its entry is appended. Here it takes effect when the
-entry has *executed* and the driver calls `adopt`, so an uncommitted step never takes effect (R29).
-That is as safe, because
+Membership changes use joint consensus (Raft §6): the voters C, then C and C' jointly, then C'. In
+the paper, a configuration takes effect when its entry is appended. Here it takes effect when the
+entry is *applied* and the driver calls `adopt`, so an uncommitted change never takes effect (R29).
+This is equally safe, because
 
-1. a node campaigns only after it has executed every entry that it knows to be committed
+1. a node campaigns only after applying every entry that it knows to be committed
    (`_may_campaign`),
-2. a step is proposed only after the step before has executed (`consensus.leader`, rule 3), so
+2. a change is proposed only after the previous one is applied (`consensus.leader`, rule 3), so
    every append with the entry that leaves C+C' also carries a commit index at or above the entry
-   that entered it, and that index is durable in the write with the entry (`consensus.log`),
-3. quorums of neighbours (C and C+C', C+C' and C') always share a node.
+   that entered it, and that index is persisted in the same write as the entry (`consensus.log`),
+3. quorums of adjacent configurations (C and C+C', C+C' and C') always intersect.
 
 Proof: suppose C alone elects a leader while C' alone commits. Then the entry that leaves C+C' is
-committed, so a majority of C holds it. One of the voters holds it, so the candidate does too
-(§5.4.1). By 2 the candidate knows that the entering entry is committed. By 1 it campaigns in C+C',
-which contradicts the assumption. The same follows, step by step, for configurations further apart.
+committed, so a majority of C has it. One of the candidate's voters has it, so the candidate does
+too (§5.4.1). By 2, the candidate knows that the entry that entered C+C' is committed. By 1, it
+campaigns in C+C', which contradicts the assumption. The same follows by induction for
+configurations further apart.
 """
 
 from collections.abc import Callable
 
 from consensus import messages as m
-from consensus.elections import LATE_WAITS, ElectionTimer, VoteCount, is_opened, valid_consents
+from consensus.elections import (
+    FALLBACK_TIMEOUTS,
+    ElectionTimer,
+    VoteCount,
+    has_majority_consent,
+    valid_consents,
+)
 from consensus.follower import Follower
 from consensus.leader import Leader, PeerProgress
 from consensus.log import Log, LogStorage, Outbox
@@ -65,24 +72,28 @@ from consensus.types import (
     Term,
 )
 
-_ANSWERS = m.AppendReply | m.AppendRefused | m.HeartbeatReply | m.ReadRequest
-"""A node accepts only these messages from a member without a vote: its answers to its leader.
+_FOLLOWER_MESSAGES = m.AppendReply | m.AppendRefused | m.HeartbeatReply | m.ReadRequest
+"""The only messages accepted from a non-voting member: those that it sends to its leader.
 
-The exception is the node's own leader. If that one loses its vote, it leads on until it has handed
-over. Certified blocks tell a member without a vote if the voters have changed meanwhile.
+The node's current leader is exempt: if it is removed from the voters, it leads until it has
+transferred leadership. A non-voting member learns of later changes of voters from certified blocks.
 """
 
-_OF_A_LEADER = m.Append | m.Heartbeat | m.SnapshotOffer | m.TimeoutNow
+_LEADER_MESSAGES = m.Append | m.Heartbeat | m.SnapshotOffer | m.TimeoutNow
 
-_WAITS = m.Append | m.Heartbeat | m.SnapshotOffer | m.PreVoteRequest | m.VoteRequest | m.NewTerm
-"""Messages whose senders wait for an answer for ever unless they learn of a newer term (R6)."""
+_EXPECTS_RESPONSE = (
+    m.Append | m.Heartbeat | m.SnapshotOffer | m.PreVoteRequest | m.VoteRequest | m.NewTerm
+)
+"""Messages whose sender would wait for a response forever unless told of a newer term (R6)."""
 
 
 class Raft:
-    """One node of a Raft cluster. The package `consensus` says how to drive it.
+    """One node of a Raft cluster.
 
-    Invariants: the term only rises, and within a term the vote is given once; `_leading` is set
-    exactly while the role is leader; applied ≤ handed out ≤ commit.
+    The docstring of the `consensus` package explains how to drive it.
+
+    Invariants: the term only increases; at most one vote is cast per term; `_leading` is set if and
+    only if the role is leader; applied ≤ handed out ≤ commit.
     """
 
     def __init__(
@@ -98,9 +109,13 @@ class Raft:
     ) -> None:
         """Start as a follower from the stored state.
 
-        configuration: the one in force after the entry `applied` was executed.
-        applied: the last executed entry's index. random_ticks(n): a random integer, 0 ≤ x < n.
-        Raises LogBroken if the storage contradicts itself.
+        Args:
+            configuration: The configuration in effect after the entry at `applied`.
+            applied: Index of the last applied entry.
+            random_ticks: Given n, returns a random integer x with 0 ≤ x < n.
+
+        Raises:
+            LogBroken: The storage is inconsistent.
         """
         hard = storage.hard_state()
         self._node_id = node_id
@@ -122,18 +137,18 @@ class Raft:
         self._handed_out = RaftIndex(applied)
         self._role = Role.FOLLOWER
         self._leader: NodeId | None = None
-        self._led_term = Term(0)  # the last one in which this node knew a leader
-        self._ballot = VoteCount()
-        self._timer = ElectionTimer(self._draw())
+        self._last_leader_term = Term(0)  # the last term with a known leader
+        self._votes = VoteCount()
+        self._timer = ElectionTimer(self._random_timeout())
         self._leading: Leader | None = None
         self._outbox = Outbox(self._log, hard)
         self._following = Follower(
             self._log, proposals, send=self._outbox.send, send_durably=self._send_durably
         )
         self._reads = Reads(node_id, settings, self._outbox.send, first_number=random_ticks(2**62))
-        self._told = SoftState(Role.FOLLOWER, self._term, None)
+        self._last_soft_state = SoftState(Role.FOLLOWER, self._term, None)
 
-    # State that can be read after every step.
+    # Observable state.
 
     @property
     def node_id(self) -> NodeId:
@@ -167,7 +182,7 @@ class Raft:
 
     @property
     def applied_index(self) -> RaftIndex:
-        """The index of the last entry that the driver has executed."""
+        """The index of the last entry that the driver has applied."""
         return self._applied
 
     @property
@@ -179,7 +194,7 @@ class Raft:
     def stable_index(self) -> RaftIndex:
         """The index of the log's last durable entry.
 
-        It is 0 from the time a state replaces the log until the new beginning is written.
+        After a snapshot replaces the log, it is 0 until the log's new start is written.
         """
         return self._log.stable
 
@@ -190,42 +205,43 @@ class Raft:
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force."""
+        """The configuration in effect."""
         return self._configuration
 
     @property
     def transferee(self) -> NodeId | None:
-        """The node to which this leader is handing over, or None."""
+        """The target of the leadership transfer in progress, or None."""
         return None if self._leading is None else self._leading.transferee
 
     @property
     def uncommitted_bytes(self) -> int:
-        """The size in bytes of a leader's own proposals that are not committed."""
+        """The total size of this leader's own uncommitted proposals."""
         return 0 if self._leading is None else self._leading.uncommitted_bytes
 
     @property
     def election_timeout_ticks(self) -> int:
-        """The ticks without a leader after which this node knows none, and campaigns if it votes.
+        """The randomized election timeout, redrawn whenever the timer is restarted.
 
-        They are drawn anew for each wait.
+        After this many ticks without a leader, the node forgets its leader and, if a voter,
+        campaigns.
         """
         return self._timer.limit
 
     @property
     def election_elapsed_ticks(self) -> int:
-        """The ticks of the present wait that have passed. A leader does not wait."""
+        """The ticks elapsed on the election timer, which does not run on a leader."""
         return self._timer.elapsed
 
     @property
     def peers(self) -> tuple[NodeId, ...]:
-        """The nodes whose `progress` this node knows, sorted. Only a leader knows any."""
+        """The peers whose `progress` this node tracks, sorted. Empty unless it is the leader."""
         return () if self._leading is None else tuple(self._leading.peers)
 
     def progress(self, peer: NodeId) -> PeerProgress | None:
-        """Return a leader's view of a peer, to be read only.
+        """Return the leader's replication progress for a peer. Do not modify it.
 
-        Returns None if this node does not lead or the peer is no member. For its own log a leader
-        counts `stable_index`.
+        Returns None if this node is not the leader or the peer is not a member. For its own log,
+        the leader uses `stable_index`.
         """
         return None if self._leading is None else self._leading.peers.get(peer)
 
@@ -234,43 +250,43 @@ class Raft:
         return self._log.get(index)
 
     def term_at(self, index: int) -> Term | None:
-        """Return the term of the entry at `index`, or None if the log does not reach there."""
+        """Return the term of the entry at `index`, or None if that is outside the log."""
         return self._log.term_at(index)
 
     # Inputs.
 
     def tick(self) -> None:
-        """Advance this node's time by one tick."""
+        """Advance this node's logical clock by one tick."""
         if self._leading is not None:
             if not self._leading.tick():
                 self._become_follower(self._term, None)
-            elif self._leading.renews and self._may_campaign():
-                self._stand(self._leading.next_consents)
+            elif self._leading.needs_new_term and self._may_campaign():
+                self._become_candidate(self._leading.next_consents)
         elif self._timer.tick():
-            self._timer.restart(self._draw())
+            self._timer.restart(self._random_timeout())
             self.campaign()
         self._reads.tick()
 
     def campaign(self) -> None:
-        """Begin an election, because the election timeout is over.
+        """Start a leader election, as on an election timeout.
 
-        A candidate whose own vote is not durable by then has a stalled disk. It waits, so that it
-        does not drive up the others' terms (R47).
+        A candidate whose own vote is still not durable has a stalled disk. It does not campaign
+        again, so that it does not inflate the other nodes' terms (R47).
         """
         if self._leading is not None:
             return
         self._leader = None
         self._reads.refuse_all(term=self._term)
-        stalled = self._role is Role.CANDIDATE and not self._durable_vote()
+        stalled = self._role is Role.CANDIDATE and not self._is_own_vote_durable()
         if stalled or not self._may_campaign():
             return
         if not self._settings.pre_vote:
-            self._stand(())
+            self._become_candidate(())
             return
         self._role = Role.PRE_CANDIDATE
-        self._ballot = VoteCount({self._node_id: self._proposals.sign_term(self._term + 1)})
-        if self._ballot.won(self._configuration):
-            self._stand(self._ballot.consents)
+        self._votes = VoteCount({self._node_id: self._proposals.sign_term(self._term + 1)})
+        if self._votes.won(self._configuration):
+            self._become_candidate(self._votes.consents)
             return
         request = m.PreVoteRequest(
             self._term,
@@ -284,38 +300,40 @@ class Raft:
 
     def step(self, sender: NodeId, message: m.AnyMessage) -> None:
         """Process a message from `sender`, an authenticated member."""
-        if not self._settle_term(sender, message):
+        if not self._check_term(sender, message):
             return
         match message:
             case m.PreVoteRequest():
-                self._answer_pre_vote(sender, message)
+                self._handle_pre_vote(sender, message)
             case m.VoteRequest():
-                self._answer_vote(sender, message)
+                self._handle_vote(sender, message)
             case m.PreVoteReply():
                 self._count_pre_vote(sender, message)
             case m.VoteReply():
                 self._count_vote(sender, message)
             case m.Append() | m.Heartbeat() | m.SnapshotOffer():
-                if self._follow(sender):
+                if self._accept_leader(sender):
                     self._receive(sender, message)
             case m.AppendReply() | m.AppendRefused() | m.HeartbeatReply():
-                if self._leading is not None and not self._leading.answered(sender, message):
+                if self._leading is not None and not self._leading.handle_response(sender, message):
                     self._become_follower(self._term, None)
             case m.ReadRequest():
                 self._receive_read(sender, message.token)
             case m.ReadReply():
                 if sender == self._leader:
-                    self._reads.replied(message)
+                    self._reads.handle_reply(message)
             case m.TimeoutNow():
                 self._receive_timeout_now(sender, message)
 
     def propose(
         self, data: bytes, *, changes_configuration: bool = False
     ) -> RaftIndex | ProposalRefused:
-        """Append an entry to the log, if this node leads. Returns the entry's index.
+        """Append an entry to the log if this node is the leader, and return its index.
 
-        The entry is not committed yet: another leader may still replace it.
-        changes_configuration: True if `adopt` may follow once the entry has executed (Raft §6).
+        The entry is not committed yet, and a later leader may still overwrite it.
+
+        Args:
+            changes_configuration: True if applying the entry may lead to `adopt` (Raft §6).
         """
         if self._leading is None:
             return ProposalRefused("not-leader", self._leader)
@@ -324,52 +342,52 @@ class Raft:
         )
 
     def read_index(self, token: int) -> None:
-        """Ask for an index as of which a read is linearizable.
+        """Request the index at which a read is linearizable (ReadIndex).
 
-        `ready` brings it as a `ReadState`.
+        The result arrives through `ready` as a `ReadState` with this token.
         """
         if self._leading is not None:
             self._receive_read(None, token)
         else:
-            self._reads.ask(token, leader=self._leader, term=self._term)
+            self._reads.forward(token, leader=self._leader, term=self._term)
 
     def reconnected(self, peer: NodeId) -> None:
-        """Note a new connection to a peer. Messages sent before it may be lost."""
+        """Report a new connection to a peer. Messages sent before it may have been lost."""
         if self._leading is not None:
             self._leading.reconnected(peer)
 
     def unreachable(self, peer: NodeId) -> None:
-        """Note that messages to the peer are being lost.
+        """Report that messages to a peer are being lost.
 
-        A leader then sends it one append a heartbeat until it answers (R23).
+        A leader then sends it one append per heartbeat until it responds (R23).
         """
         if self._leading is not None:
             self._leading.unreachable(peer)
 
     def peer_version(self, peer: NodeId, version: int) -> None:
-        """Note which version of the messages a peer speaks (`consensus.messages`)."""
-        self._outbox.learn_version(peer, version)
+        """Report the protocol version of a peer (`consensus.messages`)."""
+        self._outbox.set_version(peer, version)
 
     def persisted(self) -> None:
         """Confirm that the last result of `take_unwritten` is durable."""
-        self._outbox.landed()
-        if self._role is Role.CANDIDATE and self._durable_vote():
-            self._ballot.record(self._node_id, granted=True)
-            self._maybe_lead()
+        self._outbox.written()
+        if self._role is Role.CANDIDATE and self._is_own_vote_durable():
+            self._votes.record(self._node_id, granted=True)
+            self._check_election_result()
         elif self._leading is not None:
             self._leading.advance_commit()
 
     def applied_to(self, index: int) -> None:
-        """Confirm that the driver has executed the entries up to `index`."""
+        """Confirm that the driver has applied the entries up to `index`."""
         assert self._applied <= index <= self._handed_out, "executed what was not handed out"
         self._applied = RaftIndex(index)
 
     def adopt(self, configuration: Configuration) -> None:
-        """Put a new configuration in force, after the entry that brings it has executed (Raft §6).
+        """Switch to a new configuration after applying the entry that changed it (Raft §6).
 
-        Call this right after `applied_to`, before any other input. The configuration also names the
-        learners to serve from now on. List a node that has left the voters there while it still
-        needs entries.
+        Call this immediately after `applied_to`, before any other input. The configuration also
+        lists the learners to replicate to. List a removed voter as a learner while it still needs
+        entries.
         """
         assert self._configuration.may_become(configuration), "one change at a time (R30)"
         self._configuration = configuration
@@ -377,38 +395,41 @@ class Raft:
             self._become_follower(self._term, None)
 
     def transfer(self, target: NodeId) -> TransferRefused | None:
-        """Hand leadership over to `target` (thesis §3.10). Returns None if the transfer runs now.
+        """Transfer leadership to `target` (thesis §3.10). Returns None if the transfer is running.
 
-        Proposals are refused until it ends, with another term or after an election timeout.
+        Proposals are refused until the transfer ends, with a new term or after an election timeout.
         """
         if self._leading is None:
             return TransferRefused("not-leader")
         return self._leading.transfer(target)
 
-    def abdicate(self) -> None:
-        """Stop leading within the term, because this node's disk stalls or it shuts down (R47)."""
+    def step_down(self) -> None:
+        """Step down within the term, because the disk stalls or the node shuts down (R47)."""
         if self._leading is not None:
             self._become_follower(self._term, None)
 
     def compact(self, index: int) -> None:
-        """Forget the log's entries up to `index` (Raft §7).
+        """Discard the log's entries up to `index`, which must be ≤ `applied_index` (Raft §7).
 
-        The next write removes them from the store.
-
-        index: at most `applied_index`. Entries that are not durable yet stay.
+        The next write removes them from storage. Entries that are not durable yet are retained.
         """
         assert index <= self._applied, "only what is executed is compacted"
         self._log.compact(index)
 
     def install(self, point: EntryPoint, configuration: Configuration) -> bool:
-        """Continue from a checked state that the driver got from elsewhere (Raft §7, R41).
+        """Install a verified snapshot that the driver has fetched (Raft §7, R41).
 
-        point: the committed place of that state. configuration: the one in force there (R33).
-        Returns False, and changes nothing, if the driver had already executed up to there (R38).
-        Otherwise everything up to `point` counts as executed. It is never handed out again, and the
-        driver must drop those entries that it still holds. The log keeps the entries after `point`
-        if it holds `point`; else it begins there. Term and vote stay (R39). Store the state and the
-        next `take_unwritten` in one write (R40).
+        Everything up to `point` then counts as applied and is never handed out again, so the driver
+        must drop any such entries that it has queued. If the log contains `point`, the later
+        entries are retained. Otherwise the log restarts there. Term and vote do not change (R39).
+        Store the snapshot and the next `take_unwritten` in one write (R40).
+
+        Args:
+            point: The committed log position of the snapshot.
+            configuration: The configuration in effect there (R33).
+
+        Returns:
+            False if `point` was already applied, in which case nothing changes (R38).
         """
         if point.index <= self._applied:
             return False
@@ -433,102 +454,119 @@ class Raft:
     # Outputs.
 
     def take_unwritten(self) -> Unwritten | None:
-        """Return the next write, or None if there is nothing to write or a write is under way.
+        """Return the next write, or None if there is nothing to write or a write is in flight.
 
-        The write ends with `persisted()`, or with the end of this node.
+        The write stays in flight until `persisted()` is called or the node terminates.
         """
         return self._outbox.take_unwritten(self._hard_state())
 
     def ready(self, *, hand_out: bool = True) -> Ready:
         """Return the work that the driver can do now.
 
-        hand_out: False if the driver has no room for more entries to execute.
+        Args:
+            hand_out: False to withhold committed entries while the driver has no capacity to apply
+                them (backpressure).
         """
         following = self._following
         messages = self._outbox.take()
         committed = self._take_committed() if hand_out else ()
         reads = self._reads.take()
         soft = self._soft_state()
-        if not (messages or committed or reads or soft or following.evidence or following.wanted):
+        if not (
+            messages
+            or committed
+            or reads
+            or soft
+            or following.evidence
+            or following.snapshot_request
+        ):
             return NOTHING
-        ready = Ready(messages, committed, reads, tuple(following.evidence), soft, following.wanted)
+        ready = Ready(
+            messages, committed, reads, tuple(following.evidence), soft, following.snapshot_request
+        )
         following.evidence = []
-        following.wanted = None
+        following.snapshot_request = None
         return ready
 
     def _soft_state(self) -> SoftState | None:
         """Return role, term and leader if they changed since the last `ready`, else None."""
-        told = self._told
-        if (told.role, told.term, told.leader) == (self._role, self._term, self._leader):
+        previous = self._last_soft_state
+        if (previous.role, previous.term, previous.leader) == (
+            self._role,
+            self._term,
+            self._leader,
+        ):
             return None
-        self._told = SoftState(self._role, self._term, self._leader)
-        return self._told
+        self._last_soft_state = SoftState(self._role, self._term, self._leader)
+        return self._last_soft_state
 
     # Terms and roles.
 
-    def _settle_term(self, sender: NodeId, message: m.AnyMessage) -> bool:
-        """Compare terms (Raft §5.1). Returns True if the message must still be processed.
+    def _check_term(self, sender: NodeId, message: m.AnyMessage) -> bool:
+        """Compare terms (Raft §5.1). Returns True if the message should be processed further.
 
-        A member without a vote can neither raise the term nor claim to lead.
+        A non-voting member can neither raise the term nor claim leadership.
         """
         if message.term < self._term:
-            if isinstance(message, _WAITS):
+            if isinstance(message, _EXPECTS_RESPONSE):
                 self._send(sender, m.NewTerm(self._term, self._consents))
             if isinstance(message, m.NewTerm):
                 self.unreachable(sender)
             return False
         if sender not in self._configuration.voting and sender != self._leader:
-            return message.term == self._term and isinstance(message, _ANSWERS)
+            return message.term == self._term and isinstance(message, _FOLLOWER_MESSAGES)
         if isinstance(message, m.PreVoteRequest | m.VoteRequest | m.NewTerm):
-            self._enter(message.term, message.consents)
+            self._advance_term(message.term, message.consents)
         if message.term > self._term and not self._settings.pre_vote:
-            if isinstance(message, m.VoteRequest) and self._is_shielded(sender):
+            if isinstance(message, m.VoteRequest) and self._has_live_leader(sender):
                 return False
-            leads = isinstance(message, _OF_A_LEADER)
-            self._become_follower(Term(message.term), sender if leads else None)
-        if message.term > self._term and isinstance(message, _OF_A_LEADER):
+            is_from_leader = isinstance(message, _LEADER_MESSAGES)
+            self._become_follower(Term(message.term), sender if is_from_leader else None)
+        if message.term > self._term and isinstance(message, _LEADER_MESSAGES):
             self._send(sender, m.NewTerm(self._term, self._consents))
         return message.term == self._term and not isinstance(message, m.NewTerm)
 
-    def _enter(self, term: int, consents: Consents) -> None:
-        """Enter a higher term, if a majority signed that it may begin."""
-        if term > self._term and is_opened(term, consents, self._configuration, self._proposals):
+    def _advance_term(self, term: int, consents: Consents) -> None:
+        """Advance to a higher term if a majority has signed consent to it."""
+        if term > self._term and has_majority_consent(
+            term, consents, self._configuration, self._proposals
+        ):
             valid = valid_consents(term, consents, self._proposals)
             self._become_follower(Term(term), None, valid)
 
-    def _is_shielded(self, asker: NodeId) -> bool:
-        """Return True if a live leader forbids others to ask for votes (thesis §4.2.3)."""
-        if not self._settings.check_quorum or self._leader is None or self._leader == asker:
+    def _has_live_leader(self, candidate: NodeId) -> bool:
+        """Return True if a live leader makes this node ignore the candidate (thesis §4.2.3)."""
+        if not self._settings.check_quorum or self._leader is None or self._leader == candidate:
             return False
         return self._leading is not None or self._timer.elapsed < self._settings.election_ticks
 
     def _become_follower(self, term: Term, leader: NodeId | None, consents: Consents = ()) -> None:
         """Become a follower in `term`.
 
-        A follower that only learns of a new term does not restart its wait. Otherwise a node that
-        asks in vain could keep the others from campaigning. Raft §5.2 restarts the wait only for a
-        leader or a granted vote.
+        A follower that merely learns of a new term does not reset its election timer. Otherwise a
+        candidate that cannot win could prevent the others from campaigning. Raft §5.2 resets the
+        timer only on hearing from a leader or granting a vote.
         """
         if term > self._term:
             self._term = term
             self._consents = consents
             self._vote = None
         if self._role is not Role.FOLLOWER or leader is not None:
-            self._timer.restart(self._draw())
+            self._timer.restart(self._random_timeout())
         self._role = Role.FOLLOWER
         self._leading = None
         if leader is not None:
-            self._led_term = self._term
+            self._last_leader_term = self._term
         if leader != self._leader:
             self._leader = leader
             self._reads.refuse_all(term=self._term)
 
-    def _follow(self, sender: NodeId) -> bool:
+    def _accept_leader(self, sender: NodeId) -> bool:
         """Accept the sender as the leader of this term.
 
-        Returns False if the term has another leader already, which no honest node claims, or if the
-        sender was caught in a lie. A leader that has lost its vote does not restart the wait, so it
-        has one election timeout to hand over.
+        Returns False if the term already has another leader, which no honest node would contest, or
+        if the sender has been proved Byzantine. A leader that is no longer a voter does not reset
+        the election timer, so it has one election timeout to transfer leadership.
         """
         if self._leading is not None or self._leader not in (None, sender):
             return False
@@ -537,7 +575,7 @@ class Raft:
         if self._leader is None:
             self._become_follower(self._term, sender)
         if sender in self._configuration.voting:
-            self._timer.heard()
+            self._timer.reset()
         return True
 
     def _receive(self, sender: NodeId, message: m.Append | m.Heartbeat | m.SnapshotOffer) -> None:
@@ -549,130 +587,137 @@ class Raft:
             case _:
                 self._following.receive_offer(sender, message)
 
-    # Elections (Raft §5.2; `consensus.elections`).
+    # Leader election (Raft §5.2; `consensus.elections`).
 
     def _may_campaign(self) -> bool:
-        """Return True if this node may lead and has executed every entry known to be committed.
+        """Return True if this node is eligible to lead and has applied all entries known as
+        committed.
 
-        During joint consensus, a new voter delays its campaign by LATE_WAITS election timeouts.
-        This lets an old voter win, because every node knows the old voters. The delay has to end:
-        once an old voter has heard that the change is complete, perhaps only a new one can win.
+        During joint consensus, a new voter delays its campaign by FALLBACK_TIMEOUTS election
+        timeouts. This favours the old voters, which every node knows. The delay must be finite:
+        once an old voter has learned that the change is complete, possibly only a new voter can
+        win.
         """
         configuration = self._configuration
-        voters = configuration.voting if self._timer.waits >= LATE_WAITS else configuration.voters
+        voters = (
+            configuration.voting
+            if self._timer.timeouts >= FALLBACK_TIMEOUTS
+            else configuration.voters
+        )
         return self._node_id in voters and self._applied == self._log.commit
 
-    def _stand(self, consents: Consents) -> None:
-        """Become a candidate. Once its own vote is durable, it counts and the requests leave.
+    def _become_candidate(self, consents: Consents) -> None:
+        """Become a candidate for the next term, given the consents to it.
 
-        consents: to the next term.
+        Its own vote counts, and the vote requests are sent, only once that vote is durable.
         """
-        assert self._may_campaign(), "no candidate has anything left to execute"
+        assert self._may_campaign(), "a candidate must have applied all committed entries"
         self._term = Term(self._term + 1)
         self._consents = consents
         self._vote = self._node_id
         self._role = Role.CANDIDATE
         self._leader = self._leading = None
         self._reads.refuse_all(term=self._term)
-        self._ballot = VoteCount()
-        self._timer.restart(self._draw())
+        self._votes = VoteCount()
+        self._timer.restart(self._random_timeout())
         request = m.VoteRequest(
             self._term,
             self._log.last,
             self._log.last_term,
             self._proposals.now_ms(),
             consents,
-            self._proposals.seal(term=self._term, index=0),
+            self._proposals.mac(term=self._term, index=0),
         )
         for voter in self._other_voters():
             self._send_durably(voter, request)
 
     def _receive_timeout_now(self, sender: NodeId, message: m.TimeoutNow) -> None:
-        """Campaign at once, without PreVote, because the leader hands over (thesis §3.10)."""
+        """Campaign immediately, without PreVote, for a leadership transfer (thesis §3.10)."""
         if sender != self._leader or not self._may_campaign():
             return
-        if not self._settings.pre_vote or is_opened(
+        if not self._settings.pre_vote or has_majority_consent(
             self._term + 1, message.consents, self._configuration, self._proposals
         ):
-            self._stand(valid_consents(self._term + 1, message.consents, self._proposals))
+            self._become_candidate(
+                valid_consents(self._term + 1, message.consents, self._proposals)
+            )
 
     def _other_voters(self) -> tuple[NodeId, ...]:
         return tuple(node for node in self._configuration.voting if node != self._node_id)
 
-    def _durable_vote(self) -> bool:
+    def _is_own_vote_durable(self) -> bool:
         durable = self._outbox.durable
         return durable.term == self._term and durable.vote == self._node_id
 
     def _may_elect(self, last_index: int, last_term: int, time_ms: int) -> bool:
-        """Return True if a candidate's log and clock are good enough to lead (rule 6)."""
+        """Return True if a candidate's log and clock qualify it to lead (election rule 6)."""
         if not self._log.is_up_to_date(last_index=last_index, last_term=last_term):
             return False
         if self._proposals.is_early(time_ms):
             return False
-        return self._timer.waits >= LATE_WAITS or not self._proposals.is_late(time_ms)
+        return self._timer.timeouts >= FALLBACK_TIMEOUTS or not self._proposals.is_late(time_ms)
 
-    def _answer_pre_vote(self, sender: NodeId, request: m.PreVoteRequest) -> None:
-        if self._is_shielded(sender):
+    def _handle_pre_vote(self, sender: NodeId, request: m.PreVoteRequest) -> None:
+        if self._has_live_leader(sender):
             return
         granted = self._may_elect(request.last_index, request.last_term, request.time_ms)
         consent = self._proposals.sign_term(self._term + 1) if granted else b""
         self._send(sender, m.PreVoteReply(self._term, granted, consent))
 
-    def _answer_vote(self, sender: NodeId, request: m.VoteRequest) -> None:
-        """Grant or refuse a vote.
+    def _handle_vote(self, sender: NodeId, request: m.VoteRequest) -> None:
+        """Grant or reject a vote.
 
-        A node answers even if it has not yet learned that it is a voter (R32 in
-        docs/internals/pitfalls.md). A term that had a leader gets no further vote: the disk may
-        have lost the first one.
+        A node responds even if it has not yet learned that it is a voter (R32 in
+        docs/internals/pitfalls.md). It casts no new vote in a term that has had a leader, because
+        the disk may have lost an earlier vote.
         """
-        free = self._vote == sender or (self._vote is None and self._led_term < self._term)
-        if free and self._may_elect(request.last_index, request.last_term, request.time_ms):
+        can_vote = self._vote == sender or (
+            self._vote is None and self._last_leader_term < self._term
+        )
+        if can_vote and self._may_elect(request.last_index, request.last_term, request.time_ms):
             self._vote = sender
-            self._timer.restart(self._draw())
-            seal = self._proposals.seal(term=self._term, index=0)
-            self._send_durably(sender, m.VoteReply(self._term, True, seal))
+            self._timer.restart(self._random_timeout())
+            mac = self._proposals.mac(term=self._term, index=0)
+            self._send_durably(sender, m.VoteReply(self._term, True, mac))
         else:
             self._send(sender, m.VoteReply(self._term, False))
 
     def _count_pre_vote(self, sender: NodeId, reply: m.PreVoteReply) -> None:
-        """Count an answer to PreVote.
-
-        A consent without the voter's valid signature is a refusal.
-        """
+        """Count a PreVote response. A grant without the voter's valid signature is a rejection."""
         term = self._term + 1
         granted = reply.granted and self._proposals.check_term(
             voter=sender, term=term, signature=reply.consent
         )
         if self._leading is not None:
-            self._leading.consented(sender, reply.consent if granted else None)
+            self._leading.record_consent(sender, reply.consent if granted else None)
         if self._role is not Role.PRE_CANDIDATE:
             return
-        self._ballot.record(sender, granted=granted, consent=reply.consent)
-        if self._ballot.won(self._configuration):
-            self._stand(self._ballot.consents)
-        elif self._ballot.lost(self._configuration):
+        self._votes.record(sender, granted=granted, consent=reply.consent)
+        if self._votes.won(self._configuration):
+            self._become_candidate(self._votes.consents)
+        elif self._votes.lost(self._configuration):
             self._become_follower(self._term, None)
 
     def _count_vote(self, sender: NodeId, reply: m.VoteReply) -> None:
         if self._role is not Role.CANDIDATE:
             return
-        self._ballot.record(sender, granted=reply.granted)
-        self._maybe_lead()
+        self._votes.record(sender, granted=reply.granted)
+        self._check_election_result()
 
-    def _maybe_lead(self) -> None:
-        if self._ballot.won(self._configuration) and self._durable_vote():
-            self._lead()
-        elif self._ballot.lost(self._configuration):
+    def _check_election_result(self) -> None:
+        if self._votes.won(self._configuration) and self._is_own_vote_durable():
+            self._become_leader()
+        elif self._votes.lost(self._configuration):
             self._become_follower(self._term, None)
 
-    def _lead(self) -> None:
+    def _become_leader(self) -> None:
         """Become the leader.
 
-        The driver then proposes an empty entry, so that old ones can commit (R1).
+        The driver then proposes an empty entry, so older ones can commit (R1).
         """
         self._role = Role.LEADER
         self._leader = self._node_id
-        self._timer.heard()
+        self._timer.reset()
         self._leading = Leader(
             node_id=self._node_id,
             term=self._term,
@@ -685,15 +730,15 @@ class Raft:
             reads=self._reads,
         )
 
-    def _receive_read(self, asker: NodeId | None, number: int) -> None:
-        self._reads.accept(asker, number, leads=self._leading is not None, term=self._term)
+    def _receive_read(self, requester: NodeId | None, number: int) -> None:
+        self._reads.accept(requester, number, is_leader=self._leading is not None, term=self._term)
         if self._leading is not None:
             self._leading.begin_reads()
 
-    # Execution.
+    # Committed entries.
 
     def _take_committed(self) -> tuple[Logged, ...]:
-        """Return the next entries to execute: at most committed_bytes_max, but one at least."""
+        """Return the next entries to apply: up to committed_bytes_max, but at least one."""
         if self._handed_out >= self._log.commit:
             return ()
         entries = self._log.committed_after(
@@ -702,7 +747,7 @@ class Raft:
         self._handed_out = RaftIndex(entries[-1].entry.index)
         return entries
 
-    # Sending and random numbers.
+    # Sending and timeouts.
 
     def _hard_state(self) -> HardState:
         return HardState(self._term, self._vote, self._log.commit, self._consents)
@@ -711,11 +756,14 @@ class Raft:
         self._outbox.send(to, message)
 
     def _send_durably(self, to: NodeId, message: m.AnyMessage) -> None:
-        """Send a message once everything that it rests on is durable."""
+        """Send a message once all state that it depends on is durable."""
         self._outbox.send_durably(to, message, self._hard_state())
 
-    def _draw(self) -> int:
-        """Draw a new election timeout, in ticks (Raft §5.2). Learners hear less of their leader."""
+    def _random_timeout(self) -> int:
+        """Draw an election timeout in ticks (Raft §5.2).
+
+        Longer for learners: they get fewer heartbeats.
+        """
         ticks = self._settings.election_ticks
-        drawn = ticks + self._random_ticks(ticks)
-        return drawn if self._node_id in self._configuration.voting else 2 * ticks + drawn
+        timeout = ticks + self._random_ticks(ticks)
+        return timeout if self._node_id in self._configuration.voting else 2 * ticks + timeout

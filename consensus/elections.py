@@ -1,48 +1,55 @@
-"""Leader elections: votes, consents and timeouts (Raft §5.2, §5.4.1; thesis §4.2.3, §9.6).
+"""Leader election: votes, term consents and timeouts (Raft §5.2, §5.4.1; thesis §4.2.3, §9.6).
 
 The rules:
 
-1. A node campaigns when it has heard from no leader for an election timeout (Raft §5.2). It must
-   have a vote. It must have executed every entry that it knows to be committed. Each timeout is
-   drawn anew.
-2. It first asks whether it would be elected (PreVote, thesis §9.6). This changes nobody's term.
-3. A voter that hears from a live leader refuses all other candidates and keeps its term (thesis
-   §4.2.3). It answers the leader itself (R8).
-4. A term begins only once a majority of the voters have signed their consent to it. Each voter
-   signs in its answer to PreVote. A node shows these consents to each node that it takes into its
-   term, so no single voter can drive the terms up, or apart. A leader gathers the consents to the
-   next term beforehand, and gives them to the voter to which it hands over.
-5. A voter votes once in a term. The vote is durable before it leaves, and stays (R2, R3).
+1. A node campaigns when it has not heard from a leader for a randomized election timeout (Raft
+   §5.2). It must be a voter and have applied every entry that it knows to be committed.
+2. It first runs a PreVote round (thesis §9.6), which does not change any node's term.
+3. A voter that hears from a live leader rejects all other candidates and stays in its term (thesis
+   §4.2.3). It does respond to the leader itself (R8).
+4. A term starts only once a majority of the voters have signed a *consent* to it, which each voter
+   sends in its PreVote response. A node presents these consents to every node that it moves to its
+   term, so a single Byzantine voter can neither inflate terms nor make them diverge. A leader
+   collects the consents to the next term in advance, and passes them on in a leadership transfer.
+5. A voter votes once per term. The vote is durable before it is sent, and is retained (R2, R3).
 6. A voter votes only for a candidate whose log is at least as up to date as its own (Raft §5.4.1)
-   and whose clock is not ahead. It votes for one whose clock is behind only after `LATE_WAITS`
-   election timeouts without a leader.
-7. Each voter's vote counts once, and only in the round in which it was asked (R4, R5).
+   and whose clock is not ahead. It votes for one whose clock is behind only after
+   `FALLBACK_TIMEOUTS` election timeouts without a leader.
+7. Each vote counts once, and only in the round in which it was requested (R4, R5).
 """
 
 from dataclasses import dataclass, field
 
 from consensus.ready import Proposals
-from consensus.types import Configuration, Consents, NodeId, is_lost, is_majority, is_quorum
+from consensus.types import (
+    Configuration,
+    Consents,
+    NodeId,
+    is_majority,
+    is_quorum,
+    is_quorum_impossible,
+)
 
-LATE_WAITS = 3
-"""Election timeouts without a leader after which a candidate whose clock is late may lead too.
+FALLBACK_TIMEOUTS = 3
+"""Election timeouts without a leader after which less preferred candidates become eligible.
 
-So may a new voter while a change of voters is joint.
+These are nodes whose clock is behind, and new voters during joint consensus.
 """
 
 
 @dataclass(slots=True)
 class VoteCount:
-    """The answers to one round of vote requests, by voter, so that no voter counts twice.
+    """The tally of one round of vote requests, by voter, so that no voter counts twice.
 
-    granted: the voters that agreed, each with its signed consent to the term if one was asked for.
+    Attributes:
+        granted: The voters that granted their vote, each with its signed term consent if requested.
     """
 
     granted: dict[NodeId, bytes] = field(default_factory=dict)
     refused: set[NodeId] = field(default_factory=set)
 
     def record(self, voter: NodeId, *, granted: bool, consent: bytes = b"") -> None:
-        """Record a voter's answer. Only its first answer counts."""
+        """Record a voter's response. Only its first response counts."""
         if voter in self.granted or voter in self.refused:
             return
         if granted:
@@ -52,51 +59,52 @@ class VoteCount:
 
     @property
     def consents(self) -> Consents:
-        """The consents of all voters that agreed, sorted by voter."""
+        """The consents of all voters that granted their vote, sorted by voter."""
         return tuple(sorted(self.granted.items()))
 
     def won(self, configuration: Configuration) -> bool:
-        """Return True if a quorum agreed."""
+        """Return True if a quorum has granted its vote."""
         return is_quorum(configuration, self.granted)
 
     def lost(self, configuration: Configuration) -> bool:
-        """Return True if so many refused that no quorum can agree any more."""
-        return is_lost(configuration, self.refused)
+        """Return True if so many voters have refused that a quorum is no longer possible."""
+        return is_quorum_impossible(configuration, self.refused)
 
 
 @dataclass(slots=True)
 class ElectionTimer:
-    """The ticks since this node heard from a leader, or since the last campaign began.
+    """Counts the ticks since this node last heard from a leader or started a campaign.
 
-    limit: the timeout drawn for this wait, election_ticks ≤ limit < 2 · election_ticks.
-    waits: the number of waits that ended since this node heard from a leader.
+    Attributes:
+        limit: The current randomized timeout, election_ticks ≤ limit < 2 · election_ticks.
+        timeouts: The number of timeouts since this node last heard from a leader.
     """
 
     limit: int
     elapsed: int = 0
-    waits: int = 0
+    timeouts: int = 0
 
     def restart(self, limit: int) -> None:
-        """Begin a new wait."""
+        """Restart the timer with a new timeout."""
         self.limit = limit
         self.elapsed = 0
 
     def tick(self) -> bool:
-        """Count one tick. Returns True if the wait is over."""
+        """Count one tick. Returns True if the timer has expired."""
         self.elapsed += 1
-        over = self.elapsed >= self.limit
-        self.waits += over
-        return over
+        is_expired = self.elapsed >= self.limit
+        self.timeouts += is_expired
+        return is_expired
 
-    def heard(self) -> None:
-        """Begin the wait anew, because a leader was heard from."""
-        self.elapsed = self.waits = 0
+    def reset(self) -> None:
+        """Reset the timer and the count of timeouts, on hearing from a leader."""
+        self.elapsed = self.timeouts = 0
 
 
 def valid_consents(
     term: int, consents: tuple[tuple[bytes, bytes], ...], proposals: Proposals
 ) -> Consents:
-    """Return the consents to `term` with a valid signature, sorted by voter, each voter once."""
+    """Return the validly signed consents to `term`, sorted by voter, at most one per voter."""
     return tuple(
         (voter, signature)
         for voter, signature in sorted(dict(consents).items())
@@ -104,13 +112,13 @@ def valid_consents(
     )
 
 
-def is_opened(
+def has_majority_consent(
     term: int, consents: Consents, configuration: Configuration, proposals: Proposals
 ) -> bool:
-    """Return True if a majority of the voters signed that `term` may begin.
+    """Return True if a majority of the voters have signed consent to `term`.
 
-    While the voters change, a majority of either set is enough: a configuration that is one step
-    older or newer than this one shares a set with it.
+    During joint consensus, a majority of either set suffices, because the adjacent configurations
+    each share a set with this one.
     """
     signatures = dict(consents)
     for voters in (configuration.voters, configuration.incoming):

@@ -1,23 +1,23 @@
-"""The follower's role: it processes appends, heartbeats and snapshot offers of its leader.
+"""The follower role: handles the leader's appends, heartbeats and snapshot offers.
 
-1. A follower takes an append if its log holds the append's previous entry (Raft §5.3). Entries that
-   it holds already stay (R15). It removes a conflicting suffix unless that is committed (R20). Its
-   answer confirms no more than the message proved (R16). It does not answer an append that only
-   raises the commit index.
-2. A message without entries commits only up to an entry of the leader's own term. The whole log up
-   to there is then the leader's (log matching, Raft §5.3), whatever a heartbeat says (R19) and
-   whatever an earlier leader signed twice (A1). Entries prove the log before them by their hashes.
-3. If a follower has already committed the place of a snapshot offer, it acknowledges the offer and
-   changes nothing (R38). Otherwise it asks its driver to fetch the state.
-4. A follower refuses a leader that signed two logs, takes back an entry of its own term (leader
-   append-only, Raft §5.3) or replaces a committed entry. Once that is proved, it does not follow
-   this leader for the rest of the term (R20, A1, A12). If an *earlier* leader signed two logs, the
-   present leader's copy counts, so that the followers agree again.
-5. Before a follower removes a suffix, it compares each entry with the one that replaces it. Two
-   signatures of one leader and term that exclude each other are evidence, and it keeps both.
-6. A follower takes an entry whose time is ahead of its clock only if the leader says that the entry
-   is committed. If the time is far ahead, that is not enough: its driver fetches the state, which
-   it can check.
+1. A follower accepts an append if its log contains the append's previous entry (Raft §5.3). It
+   retains entries that it already has (R15), and truncates a conflicting suffix unless that is
+   committed (R20). Its response acknowledges no more than the message proved (R16). It does not
+   respond to an append that only advances the commit index.
+2. A message without entries commits only up to an entry of the leader's own term. The log up to
+   there then equals the leader's (Log Matching, Raft §5.3), regardless of what a heartbeat claims
+   (R19) or whether an earlier leader equivocated (A1). Entries prove their prefix by hash chaining.
+3. If a follower has already committed the position of a snapshot offer, it acknowledges the offer
+   and changes nothing (R38). Otherwise it asks its driver to fetch the snapshot.
+4. A follower rejects a leader that equivocates, retracts an entry of its own term (Leader
+   Append-Only, Raft §5.3) or replaces a committed entry. Once that is proved, it ignores this
+   leader for the rest of the term (R20, A1, A12). If an *earlier* leader equivocated, the current
+   leader's version wins, so that the followers converge.
+5. Before truncating a suffix, a follower compares each entry with its replacement. Two conflicting
+   entries signed by one leader in one term are retained as evidence.
+6. A follower accepts an entry whose timestamp is ahead of its clock only if the leader reports it
+   as committed. If the timestamp is far ahead, even that is not enough: the driver fetches the
+   state instead, which it can verify.
 """
 
 from collections.abc import Callable, Sequence
@@ -40,36 +40,39 @@ from consensus.ready import (
 from consensus.types import EntryPoint, LogEntry, Logged, NodeId, RaftIndex, Term
 
 
-class FollowerAnswer(Enum):
-    """The kinds of answer that a follower gives to an append."""
+class AppendStatus(Enum):
+    """How a follower has handled an append."""
 
     MATCHED = "matched"
     MISSING_PREVIOUS = "missing previous"
     EARLY = "early"
-    TOLD = "told"
+    COMMIT_ONLY = "commit only"
     IGNORED = "ignored"
 
 
 class AppendOutcome(msgspec.Struct, frozen=True):
     """The outcome of an append.
 
-    index: the last index at which the log matches the leader's by index and term; 0 unless MATCHED.
-    The leader compares the hash in the answer to see whether the logs are equal.
-    evidence: at most one piece for each term among the entries, and one for a committed entry.
-    early: the first entry, if the answer is EARLY.
+    Attributes:
+        index: The last index at which the log matches the leader's by index and term, 0 unless
+            MATCHED. The leader compares the hash in the response to confirm that the logs are
+            equal.
+        evidence: At most one piece per term among the entries, plus one for a committed entry.
+        early: The first entry, if the status is EARLY.
     """
 
-    answer: FollowerAnswer
+    status: AppendStatus
     index: RaftIndex = RaftIndex(0)
     evidence: tuple[Evidence, ...] = ()
     early: EntryPoint | None = None
 
 
 @dataclass(slots=True)
-class _Judged:
-    """Checked entries with their hashes, up to the first that is refused.
+class _Validated:
+    """The validated entries with their hashes, up to the first rejected one.
 
-    early: the refused entry, if its time is ahead of this node's clock.
+    Attributes:
+        early: The rejected entry, if its timestamp is ahead of this node's clock.
     """
 
     logged: list[Logged] = field(default_factory=list)
@@ -78,112 +81,117 @@ class _Judged:
 
 
 def receive_append(log: Log, proposals: Proposals, sender: NodeId, append: Append) -> AppendOutcome:
-    """Add the entries of an append to the log, as far as they are valid.
+    """Add the valid prefix of an append's entries to the log.
 
-    The sender must lead the current term.
+    The sender must be the leader of the current term.
     """
     previous_term = log.term_at(append.previous_index)
     if previous_term != append.previous_term:
         if append.previous_index > log.commit:
-            return AppendOutcome(FollowerAnswer.MISSING_PREVIOUS)
+            return AppendOutcome(AppendStatus.MISSING_PREVIOUS)
         if previous_term is None:
-            return AppendOutcome(FollowerAnswer.MATCHED, log.commit)
-        return AppendOutcome(FollowerAnswer.IGNORED)
+            return AppendOutcome(AppendStatus.MATCHED, log.commit)
+        return AppendOutcome(AppendStatus.IGNORED)
     index = append.previous_index
     term = append.previous_term
-    for place, entry in enumerate(append.entries):
-        if not _continues(entry, index=index, term=term, append=append):
-            return AppendOutcome(FollowerAnswer.IGNORED)
-        if not _holds(log, entry):
-            return _extend(log, proposals, sender, append, place)
+    for offset, entry in enumerate(append.entries):
+        if not _can_follow(entry, index=index, term=term, append=append):
+            return AppendOutcome(AppendStatus.IGNORED)
+        if not _contains(log, entry):
+            return _extend(log, proposals, sender, append, offset)
         index, term = entry.index, entry.term
     if append.entries or log.term_at(index) == append.term:
-        news = log.commit_to(min(append.commit, index))
-        if news and not append.entries:
-            return AppendOutcome(FollowerAnswer.TOLD)
-    return AppendOutcome(FollowerAnswer.MATCHED, RaftIndex(index))
+        has_advanced = log.commit_to(min(append.commit, index))
+        if has_advanced and not append.entries:
+            return AppendOutcome(AppendStatus.COMMIT_ONLY)
+    return AppendOutcome(AppendStatus.MATCHED, RaftIndex(index))
 
 
-def _continues(entry: LogEntry, *, index: int, term: int, append: Append) -> bool:
-    """Return True if an entry may follow (index, term): no gap, and terms never fall."""
+def _can_follow(entry: LogEntry, *, index: int, term: int, append: Append) -> bool:
+    """Return True if an entry may follow (index, term): no gap, and the term does not decrease."""
     return entry.index == index + 1 and term <= entry.term <= append.term
 
 
-def _holds(log: Log, entry: LogEntry) -> bool:
-    """Return True if the log has this very entry. Its signature also covers the log before it."""
+def _contains(log: Log, entry: LogEntry) -> bool:
+    """Return True if the log contains exactly this entry. Its signature also covers the prefix."""
     return entry.index <= log.last and log.get(entry.index).entry == entry
 
 
 def _extend(
-    log: Log, proposals: Proposals, sender: NodeId, append: Append, place: int
+    log: Log, proposals: Proposals, sender: NodeId, append: Append, offset: int
 ) -> AppendOutcome:
-    """Append the entries from `place` on, and replace a suffix that conflicts with them.
+    """Append the entries from `offset` on, truncating any conflicting suffix.
 
-    A signature that does not fit is forged, or was made for another log before it. The answer then
-    names the index before the entry, with this log's hash there, so that the leader sees which.
+    An invalid signature is either forged or covers a different log prefix. The response then
+    carries the index before that entry and this log's hash there, so the leader can tell which.
     """
-    entries = append.entries[place:]
+    entries = append.entries[offset:]
     first = entries[0].index
-    judged = _judge(log, proposals, sender, append, entries)
-    if judged is None:
-        return AppendOutcome(FollowerAnswer.IGNORED)
-    logged, evidence = judged.logged, judged.evidence
+    validated = _validate(log, proposals, sender, append, entries)
+    if validated is None:
+        return AppendOutcome(AppendStatus.IGNORED)
+    logged, evidence = validated.logged, validated.evidence
     if first <= log.last and log.last_term >= append.term:
-        return AppendOutcome(FollowerAnswer.IGNORED, evidence=tuple(evidence))
-    if not logged and judged.early is None:
-        return AppendOutcome(FollowerAnswer.MATCHED, RaftIndex(first - 1))
+        return AppendOutcome(AppendStatus.IGNORED, evidence=tuple(evidence))
+    if not logged and validated.early is None:
+        return AppendOutcome(AppendStatus.MATCHED, RaftIndex(first - 1))
     if first <= log.commit:
-        if all(found.refused != entries[0] for found in evidence):
+        if all(conflict.refused != entries[0] for conflict in evidence):
             kept = log.get(first).entry
-            before = log.hash_at(first - 1)
-            evidence.append(ReplacementRefused(sender, kept, entries[0], before, before))
-        return AppendOutcome(FollowerAnswer.IGNORED, evidence=tuple(evidence))
+            previous_hash = log.hash_at(first - 1)
+            evidence.append(
+                ReplacementRefused(sender, kept, entries[0], previous_hash, previous_hash)
+            )
+        return AppendOutcome(AppendStatus.IGNORED, evidence=tuple(evidence))
     if not logged:
-        return AppendOutcome(FollowerAnswer.EARLY, evidence=tuple(evidence), early=judged.early)
+        return AppendOutcome(AppendStatus.EARLY, evidence=tuple(evidence), early=validated.early)
     if first <= log.last:
         log.truncate(first)
     log.append(logged)
     log.commit_to(min(append.commit, log.last))
-    return AppendOutcome(FollowerAnswer.MATCHED, log.last, tuple(evidence))
+    return AppendOutcome(AppendStatus.MATCHED, log.last, tuple(evidence))
 
 
-def _judge(
+def _validate(
     log: Log, proposals: Proposals, sender: NodeId, append: Append, entries: Sequence[LogEntry]
-) -> _Judged | None:
-    """Check entries that this log does not hold, each against the one before it.
+) -> _Validated | None:
+    """Validate entries that are not in this log, each against its predecessor.
 
-    Stops at the first entry that is refused. Returns None if the leader of this term could have no
-    log with these entries.
+    Stops at the first rejected entry. Returns None if no valid log of this term's leader could
+    contain these entries.
     """
-    judged = _Judged()
+    validated = _Validated()
     index, term = entries[0].index - 1, entries[0].term
     previous_hash = log.hash_at(index)
     for entry in entries:
-        foreign = entry.term == append.term and entry.proposer != sender
-        if foreign or not _continues(entry, index=index, term=term, append=append):
+        has_wrong_proposer = entry.term == append.term and entry.proposer != sender
+        if has_wrong_proposer or not _can_follow(entry, index=index, term=term, append=append):
             return None
         index, term = entry.index, entry.term
         verdict = proposals.check(entry, previous_hash)
         if verdict is EntryVerdict.FORGED:
             break
         logged = Logged(entry, proposals.entry_hash(entry, previous_hash))
-        found = _signed_twice(log, logged, previous_hash)
-        if found is not None and (not judged.evidence or judged.evidence[-1].refused.term != term):
-            judged.evidence.append(found)
+        conflict = _find_equivocation(log, logged, previous_hash)
+        if conflict is not None and (
+            not validated.evidence or validated.evidence[-1].refused.term != term
+        ):
+            validated.evidence.append(conflict)
         committed = index <= append.commit
         if verdict is EntryVerdict.FAR_AHEAD or (verdict is EntryVerdict.EARLY and not committed):
-            judged.early = EntryPoint(index, term, logged.hash)
+            validated.early = EntryPoint(index, term, logged.hash)
             break
-        judged.logged.append(logged)
+        validated.logged.append(logged)
         previous_hash = logged.hash
-    return judged
+    return validated
 
 
-def _signed_twice(log: Log, logged: Logged, previous_hash: bytes) -> Equivocation | None:
-    """Return evidence if this log has an entry of the same leader and term that excludes `logged`.
+def _find_equivocation(log: Log, logged: Logged, previous_hash: bytes) -> Equivocation | None:
+    """Return evidence if the log has an entry of the same leader and term that conflicts with
+    `logged`.
 
-    That is another entry at its index, or one right after it that does not build on it (A1). The
-    signatures of both are good.
+    That is either a different entry at the same index, or one at the next index that does not build
+    on it (A1). Both signatures are valid.
     """
     entry = logged.entry
     if entry.index > log.last or log.hash_at(entry.index) == logged.hash:
@@ -196,11 +204,15 @@ def _signed_twice(log: Log, logged: Logged, previous_hash: bytes) -> Equivocatio
 
 
 class Follower:
-    """The follower's part of a node.
+    """The follower state of a node.
 
-    send(to, message): sends at once. send_durably(to, message): waits until everything that the
-    message rests on is durable.
-    evidence: found since the driver last took it. wanted: the newest state to fetch.
+    Args:
+        send: Sends a message immediately.
+        send_durably: Sends a message once all state that it depends on is durable.
+
+    Attributes:
+        evidence: Evidence found since the driver last collected it.
+        snapshot_request: The latest snapshot to fetch, if any.
     """
 
     __slots__ = (
@@ -210,7 +222,7 @@ class Follower:
         "_send",
         "_send_durably",
         "evidence",
-        "wanted",
+        "snapshot_request",
     )
 
     def __init__(
@@ -227,28 +239,28 @@ class Follower:
         self._send_durably = send_durably
         self._distrusted_term: Term | None = None
         self.evidence: list[Evidence] = []
-        self.wanted: SnapshotRequest | None = None
+        self.snapshot_request: SnapshotRequest | None = None
 
     def trusts(self, term: Term) -> bool:
-        """Return False if the leader of `term` was caught in a lie."""
+        """Return False if the leader of `term` has been proved Byzantine."""
         return term != self._distrusted_term
 
     def receive_append(self, sender: NodeId, append: m.Append) -> None:
-        """Process and answer an append of the current term's leader."""
-        received = receive_append(self._log, self._proposals, sender, append)
-        self.evidence += received.evidence
-        if received.evidence and received.answer is FollowerAnswer.IGNORED:
+        """Handle an append from the current term's leader, and respond."""
+        outcome = receive_append(self._log, self._proposals, sender, append)
+        self.evidence += outcome.evidence
+        if outcome.evidence and outcome.status is AppendStatus.IGNORED:
             self._distrusted_term = Term(append.term)
-        if received.early is not None and received.early.index <= append.commit:
-            self.wanted = SnapshotRequest(sender, received.early)
-        match received.answer:
-            case FollowerAnswer.MATCHED:
-                self.acknowledge(sender, append.term, received.index)
-            case FollowerAnswer.MISSING_PREVIOUS | FollowerAnswer.EARLY:
-                hint = self._log.newest_at_most(
+        if outcome.early is not None and outcome.early.index <= append.commit:
+            self.snapshot_request = SnapshotRequest(sender, outcome.early)
+        match outcome.status:
+            case AppendStatus.MATCHED:
+                self.acknowledge(sender, append.term, outcome.index)
+            case AppendStatus.MISSING_PREVIOUS | AppendStatus.EARLY:
+                hint = self._log.find_conflict_by_term(
                     index=append.previous_index, term=append.previous_term
                 )
-                early = received.answer is FollowerAnswer.EARLY
+                early = outcome.status is AppendStatus.EARLY
                 self._send(
                     sender,
                     m.AppendRefused(
@@ -257,17 +269,17 @@ class Follower:
                 )
 
     def receive_heartbeat(self, sender: NodeId, heartbeat: m.Heartbeat) -> None:
-        """Process and answer a heartbeat of the current term's leader."""
+        """Handle a heartbeat from the current term's leader, and respond."""
         if self._log.last_term == heartbeat.term:
             self._log.commit_to(min(heartbeat.commit, self._log.last))
         self._send(sender, m.HeartbeatReply(heartbeat.term, heartbeat.round))
 
     def receive_offer(self, sender: NodeId, offer: m.SnapshotOffer) -> None:
-        """Process a snapshot offer of the current term's leader.
+        """Handle a snapshot offer from the current term's leader.
 
-        The leader offers a state if it has compacted entries that this log seems to lack. If the
-        log holds the offered place, it commits up to there, as Raft §7 says of a snapshot that
-        describes a prefix of the log.
+        The leader offers a snapshot if it has compacted entries that this log appears to lack. If
+        the log does contain the offered position, it commits up to there, as Raft §7 prescribes for
+        a snapshot that describes a prefix of the log.
         """
         point = EntryPoint(offer.index, offer.entry_term, offer.hash)
         if offer.index <= self._log.commit:
@@ -276,12 +288,12 @@ class Follower:
             self._log.commit_to(offer.index)
             self.acknowledge(sender, offer.term, RaftIndex(offer.index))
         else:
-            self.wanted = SnapshotRequest(sender, point)
+            self.snapshot_request = SnapshotRequest(sender, point)
 
     def acknowledge(self, leader: NodeId, term: int, index: int) -> None:
-        """Tell the leader that the log is durable up to `index`, once it is.
+        """Acknowledge the log up to `index` to the leader, once it is durable.
 
-        An empty log gets no seal, because votes are sealed with index 0.
+        An empty log gets no MAC, because index 0 is reserved for the MAC of a vote.
         """
-        seal = self._proposals.seal(term=term, index=index) if index else b""
-        self._send_durably(leader, m.AppendReply(term, index, self._log.hash_at(index), seal))
+        mac = self._proposals.mac(term=term, index=index) if index else b""
+        self._send_durably(leader, m.AppendReply(term, index, self._log.hash_at(index), mac))

@@ -1,23 +1,25 @@
-"""The leader's role in one term: replication, commits, heartbeats and leadership transfer.
+"""The leader role for one term: replication, commits, heartbeats and leadership transfer.
 
-1. A leader only appends to its log (Raft §5.3, leader append-only). It commits by counting copies
+1. A leader only appends to its log (Raft §5.3, Leader Append-Only). It commits by counting replicas
    of an entry of its own term (`Replicator`).
 2. It steps down if it has not heard from a quorum within an election timeout (thesis §6.2), or if
    so many voters find its clock ahead that no quorum accepts its entries.
-3. It proposes a configuration step only when an entry of this term is committed (R28) and every
-   earlier step is executed (R30). So an append with a step also carries the commit of the step
-   before it.
-4. It gathers the voters' consents to the next term at once, so that it can hand over at any time.
-5. It hands over once the target's log is complete (thesis §3.10). Until then it refuses proposals.
-   It gives the transfer up after an election timeout (R13).
-6. A leader without a vote hands over to the best voter, then steps down (Raft §6, R31).
-7. A leader begins a new term if its own rests on consents of nodes that have lost their vote. The
-   others could not prove to a newcomer that such a term began.
-8. A node without a vote gets committed entries only. While a change is joint, a new voter gets an
-   entry once a majority of the voters before it holds it. Otherwise a node that the others cannot
-   elect could alone have the longest log, and then nobody would be elected.
-9. A new voter that leads while a change is joint hands over like a leader without a vote. A voter
-   that has not heard of the change does not follow it.
+3. It proposes a configuration change only after an entry of this term is committed (R28) and every
+   earlier change is applied (R30). An append with a change therefore also carries the commit of
+   the previous change.
+4. It collects the voters' consents to the next term immediately, so that it can transfer
+   leadership at any time.
+5. It transfers leadership once the target's log has caught up (thesis §3.10), and refuses
+   proposals until then. It aborts the transfer after an election timeout (R13).
+6. A leader that is no longer a voter transfers leadership to the most up-to-date voter, then steps
+   down (Raft §6, R31).
+7. A leader starts a new term if the current one depends on consents of former voters, because the
+   others could not prove such a term to a new node.
+8. A learner receives only committed entries. During joint consensus, a new voter receives an entry
+   once a majority of the old voters have it. Otherwise a node that the others cannot elect could
+   be the only one with the longest log, and no leader could be elected.
+9. A new voter that is the leader during joint consensus transfers leadership as in rule 6, because
+   a voter that has not learned of the change would not follow it.
 """
 
 from collections import deque
@@ -40,41 +42,41 @@ from consensus.types import (
     RaftIndex,
     Term,
     Tick,
-    is_lost,
     is_majority,
     is_quorum,
+    is_quorum_impossible,
     quorum_index,
 )
 
-# A leader's view of one peer's log, and the flow control to that peer (thesis §10.2.1).
+# Per-peer replication progress and flow control (thesis §10.2.1).
 #
-# | state     | sends                             | leaves when                                    |
-# |-----------|-----------------------------------|------------------------------------------------|
-# | probe     | one append a heartbeat            | the peer acknowledges → replicate              |
-# | replicate | ahead of acks, within the window  | the peer refuses, or is connected anew → probe |
-# | snapshot  | no append                         | the peer acknowledges what is held → replicate |
+# | state     | sends                             | transition                                    |
+# |-----------|-----------------------------------|-----------------------------------------------|
+# | probe     | one append per heartbeat          | the peer acknowledges → replicate             |
+# | replicate | pipelined, within the window      | the peer rejects or reconnects → probe        |
+# | snapshot  | no appends                        | the peer acknowledges a position → replicate  |
 #
-# "What is held" is a place in the leader's log. From the other two states, a peer goes to snapshot
-# when its next entry is compacted (Raft §7).
+# That position must be within the leader's log. From the other two states, a peer moves to snapshot
+# when its next entry has been compacted (Raft §7).
 #
-# A peer that answers heartbeats but no appends has lost the appends, or is busy with them. The
-# leader asks before it sends them again: it sends an append without entries that follows the last
-# entry it sent. A peer that lacks that entry refuses at once. A peer that holds it acknowledges it
-# once it is durable.
+# A peer that responds to heartbeats but not to appends has either lost the appends or is still
+# processing them. Before retransmitting, the leader polls it with an empty append that follows the
+# last entry sent. A peer that lacks that entry rejects the poll immediately. A peer that has it
+# acknowledges once it is durable.
 
 QUIET_HEARTBEATS = 4
-"""Answered heartbeats without an answer to appends in flight, after which the leader asks."""
+"""Heartbeat responses without a response to in-flight appends, after which the leader polls."""
 
 QUIET_BYTES = 64 * 1024
-"""Bytes in flight for each of which a peer may stay silent for one more heartbeat.
+"""A peer gets one more heartbeat before it is polled for every QUIET_BYTES in flight.
 
-The peer is busy with them, and heartbeats and the question overtake large appends.
+The peer needs time to process them, and heartbeats and polls overtake large appends.
 """
 
-AGAIN_BYTES_MAX = 1024 * 1024
-"""Limit of the bytes that a leader sends to a peer again within a tick.
+RESENT_BYTES_MAX = 1024 * 1024
+"""Maximum bytes retransmitted to one peer per tick.
 
-Without it, a peer's answers alone could make the leader send its whole window over and over.
+Without this limit, a peer's responses alone could make the leader resend its window indefinitely.
 """
 
 
@@ -87,26 +89,30 @@ class ProgressState(Enum):
 
 
 class PeerProgress:
-    """A leader's view of one peer. match < next; `match` only grows within a leader's term (R17).
+    """The leader's view of one peer's log.
 
-    in_flight: last index and size in bytes of each unacknowledged append. While probing there is at
-    most one, and `next` does not count on it.
-    offered: index of the newest snapshot offer, 0 if there was none. `next` is right behind it
-    until the peer answers.
-    silent_ticks: ticks since the peer was last heard from, or became a peer of this leader.
-    reached: the last index that was ever sent. again_bytes: bytes sent again within this tick.
+    Invariants: match < next, and `match` only increases within a term (R17).
+
+    Attributes:
+        in_flight: Last index and size in bytes of each unacknowledged append. While probing there
+            is at most one, and it does not advance `next`.
+        offered: Index of the latest snapshot offer, or 0. `next` is offered + 1 until the peer
+            responds.
+        silent_ticks: Ticks since the peer was last heard from or was added.
+        highest_sent: The highest index ever sent.
+        resent_bytes: Bytes retransmitted in the current tick.
     """
 
     __slots__ = (
-        "again_bytes",
         "flow",
+        "highest_sent",
         "in_flight",
         "in_flight_bytes",
         "match",
         "next",
         "offered",
         "quiet_heartbeats",
-        "reached",
+        "resent_bytes",
         "silent_ticks",
     )
 
@@ -119,27 +125,27 @@ class PeerProgress:
         self.offered = RaftIndex(0)
         self.in_flight: deque[tuple[int, int]] = deque()
         self.in_flight_bytes = 0
-        self.reached = RaftIndex(0)
-        self.again_bytes = 0
+        self.highest_sent = RaftIndex(0)
+        self.resent_bytes = 0
 
     def is_active(self, election_ticks: Tick) -> bool:
         """Return True if the peer was heard from within an election timeout (CheckQuorum)."""
         return self.silent_ticks < election_ticks
 
     def may_send(self, *, messages_max: int, bytes_max: int) -> bool:
-        """Return True if the window has room for more entries (R24)."""
-        if self.again_bytes >= AGAIN_BYTES_MAX and self.next <= self.reached:
+        """Return True if the in-flight window has capacity for more entries (R24)."""
+        if self.resent_bytes >= RESENT_BYTES_MAX and self.next <= self.highest_sent:
             return False
         if self.flow is ProgressState.REPLICATE:
             return len(self.in_flight) < messages_max and self.in_flight_bytes < bytes_max
         return self.flow is ProgressState.PROBE and not self.in_flight
 
-    def sent(self, *, last_index: int, size_bytes: int) -> None:
-        """Record an append that waits for an answer. It has entries unless it is a probe."""
+    def on_sent(self, *, last_index: int, size_bytes: int) -> None:
+        """Record an append that awaits a response. Only a probe can be without entries."""
         self.quiet_heartbeats = 0
-        if self.next <= self.reached:  # also if it ends with a new entry
-            self.again_bytes += size_bytes
-        self.reached = max(self.reached, RaftIndex(last_index))
+        if self.next <= self.highest_sent:  # counts even if it ends with a new entry
+            self.resent_bytes += size_bytes
+        self.highest_sent = max(self.highest_sent, RaftIndex(last_index))
         self.in_flight.append((last_index, size_bytes))
         self.in_flight_bytes += size_bytes
         if self.flow is ProgressState.REPLICATE:
@@ -148,13 +154,10 @@ class PeerProgress:
     def tick(self) -> None:
         """Count one tick of silence."""
         self.silent_ticks += 1
-        self.again_bytes = 0
+        self.resent_bytes = 0
 
-    def acknowledged(self, index: int) -> None:
-        """Record that the peer holds everything up to `index` durably.
-
-        The leader's log reaches there.
-        """
+    def on_acknowledged(self, index: int) -> None:
+        """Record that the peer's log is durable up to `index`, which is within the leader's log."""
         self.quiet_heartbeats = 0
         while self.in_flight and self.in_flight[0][0] <= index:
             self.in_flight_bytes -= self.in_flight.popleft()[1]
@@ -162,16 +165,16 @@ class PeerProgress:
         self.match = max(self.match, RaftIndex(index))
         self.next = max(self.next, RaftIndex(index + 1))
         if self.flow is not ProgressState.REPLICATE and not stale:
-            self._enter(ProgressState.REPLICATE)
+            self._reset_state(ProgressState.REPLICATE)
             self.next = RaftIndex(self.match + 1)
 
-    def refused(self, *, previous_index: int, agree_index: int) -> bool:
+    def on_rejected(self, *, previous_index: int, agree_index: int) -> bool:
         """Record that the peer lacks `previous_index`.
 
-        Returns True if `next` moved back: probe again.
+        Returns True if `next` decreased: probe again.
 
-        Refusals that are older than an acknowledgement are stale and change nothing (R17). A peer
-        that refuses what it has acknowledged has lost its log; it is probed once a heartbeat.
+        Rejections older than an acknowledgement are stale and ignored (R17). A peer that rejects
+        what it has already acknowledged has lost its log, and is probed once per heartbeat.
         """
         if self.flow is ProgressState.SNAPSHOT:
             return False
@@ -182,39 +185,36 @@ class PeerProgress:
             return False
         before = self.next
         self.next = RaftIndex(max(min(previous_index, agree_index + 1), self.match + 1))
-        self._enter(ProgressState.PROBE)
+        self._reset_state(ProgressState.PROBE)
         return self.next < before
 
-    def heard(self) -> bool:
-        """Record an answered heartbeat.
-
-        Returns True if the leader should send or ask again (R23).
-        """
+    def on_heartbeat_reply(self) -> bool:
+        """Record a heartbeat response. Returns True if the leader should resend or poll (R23)."""
         if not self.in_flight:
-            return self.flow is ProgressState.PROBE or self.next <= self.reached
+            return self.flow is ProgressState.PROBE or self.next <= self.highest_sent
         self.quiet_heartbeats += 1
-        patience = QUIET_HEARTBEATS if self.flow is ProgressState.REPLICATE else 1
-        if self.quiet_heartbeats < patience + self.in_flight_bytes // QUIET_BYTES:
+        heartbeats_max = QUIET_HEARTBEATS if self.flow is ProgressState.REPLICATE else 1
+        if self.quiet_heartbeats < heartbeats_max + self.in_flight_bytes // QUIET_BYTES:
             return False
         self.quiet_heartbeats = 0
         if self.flow is ProgressState.PROBE:
-            self.lost()
+            self.become_probe()
         return True
 
-    def lost(self) -> None:
-        """Probe the peer from now on, because messages in flight may be lost."""
+    def become_probe(self) -> None:
+        """Fall back to probing, because in-flight messages may have been lost."""
         if self.flow is ProgressState.REPLICATE:
             self.next = RaftIndex(self.match + 1)
         if self.flow is not ProgressState.SNAPSHOT:
-            self._enter(ProgressState.PROBE)
+            self._reset_state(ProgressState.PROBE)
 
     def offer(self, index: int) -> None:
-        """Record a snapshot offer at `index`, made because the peer's next entry is compacted."""
-        self._enter(ProgressState.SNAPSHOT)
+        """Record a snapshot offer at `index`, sent because the peer's next entry is compacted."""
+        self._reset_state(ProgressState.SNAPSHOT)
         self.offered = RaftIndex(index)
         self.next = RaftIndex(index + 1)
 
-    def _enter(self, flow: ProgressState) -> None:
+    def _reset_state(self, flow: ProgressState) -> None:
         self.flow = flow
         self.quiet_heartbeats = 0
         self.in_flight.clear()
@@ -223,18 +223,20 @@ class PeerProgress:
 
 PROBE_ENTRIES = 64
 PROBE_BYTES = 16 * 1024
-"""Limits of a probe, an append that only finds where two logs part. It has one entry at least."""
+"""Limits of a probe, an append that only finds where two logs diverge. At least one entry is sent.
+"""
 
 
 # Replication and commits.
 #
-# A leader sends entries to each peer within a window (`PeerProgress`). It commits an index once a
-# quorum holds it durably, if the entry is of its own term (Raft §5.3, §5.4.2, R1). It offers the
-# state where its log begins to a peer whose next entry is compacted (Raft §7).
+# The leader sends entries to each peer within a window (`PeerProgress`). It commits an index once a
+# quorum has stored it durably, provided the entry is of its own term (Raft §5.3, §5.4.2, R1). If a
+# peer's next entry is compacted, the leader offers it the snapshot at the start of its log (Raft
+# §7).
 
 
 class Replicator:
-    """The replication of a leader's log to its peers."""
+    """Replicates the leader's log to its peers."""
 
     __slots__ = ("_configuration", "_log", "_own_id", "_settings", "_term", "peers")
 
@@ -249,7 +251,7 @@ class Replicator:
         self.adopt(configuration)
 
     def adopt(self, configuration: Configuration) -> None:
-        """Use another configuration. Peers that stay keep their progress."""
+        """Switch to a new configuration, preserving the progress of the remaining peers."""
         self._configuration = configuration
         self.peers = {
             node: self.peers.get(node) or PeerProgress(next_index=self._log.last + 1)
@@ -258,13 +260,15 @@ class Replicator:
         }
 
     def next_message(
-        self, peer: NodeId, *, tells: bool = False, asks: bool = False
+        self, peer: NodeId, *, announce_commit: bool = False, poll: bool = False
     ) -> Append | SnapshotOffer | None:
-        """Return the next message for a peer, or None if there is nothing to send or no room.
+        """Return the next message for a peer, or None if there is none or the window is full.
 
-        tells: send an append without entries too, for the commit index. A peer that learns by it
-        does not answer. asks: send one without entries and without a commit index too, which is
-        always answered.
+        Args:
+            announce_commit: Send an append even without entries, to convey the commit index. A peer
+                whose commit index advances does not respond to it.
+            poll: Send an append even without entries, with a commit index of 0, so that it always
+                gets a response.
         """
         progress = self.peers[peer]
         if progress.flow is ProgressState.SNAPSHOT:
@@ -273,7 +277,7 @@ class Replicator:
         if previous is None:
             return self.offer(peer)
         entries: tuple[LogEntry, ...] = ()
-        last = self._last_for(peer)
+        last = self._last_sendable(peer)
         if last >= progress.next and progress.may_send(
             messages_max=self._settings.in_flight_messages_max,
             bytes_max=self._settings.in_flight_bytes_max,
@@ -282,22 +286,22 @@ class Replicator:
                 progress.next, last, is_probe=progress.flow is ProgressState.PROBE
             )
         if entries:
-            progress.sent(last_index=entries[-1].index, size_bytes=data_bytes(entries))
-        elif not tells and not asks:
+            progress.on_sent(last_index=entries[-1].index, size_bytes=data_bytes(entries))
+        elif not announce_commit and not poll:
             return None
-        commit = 0 if asks and not entries else self._log.commit
+        commit = 0 if poll and not entries else self._log.commit
         return Append(self._term, previous.index, previous.term, entries, commit)
 
     def offer(self, peer: NodeId) -> SnapshotOffer:
-        """Offer the state where the log begins. No append goes until the peer has it."""
+        """Offer the snapshot at the start of the log. Appends pause until the peer has it."""
         start = self._log.compacted
         self.peers[peer].offer(start.index)
         return SnapshotOffer(self._term, start.index, start.term, start.hash)
 
-    def _last_for(self, peer: NodeId) -> RaftIndex:
-        """Return the index of the last entry that a peer may get now (rule 8).
+    def _last_sendable(self, peer: NodeId) -> RaftIndex:
+        """Return the index of the last entry that may be sent to a peer now (rule 8).
 
-        As with commits, only an entry of this term shows that no later leader lacks it (R1).
+        As with commits, only an entry of this term proves that no later leader lacks it (R1).
         """
         configuration = self._configuration
         if peer in configuration.voters:
@@ -323,9 +327,9 @@ class Replicator:
         return tuple(entries)
 
     def maybe_commit(self) -> bool:
-        """Commit the entries that a quorum holds durably. Returns True if the commit index moved.
+        """Commit what a quorum has stored durably. Returns True if the commit index advanced.
 
-        The leader's own copy counts only as far as it is durable (R22).
+        The leader's own log counts only up to its last durable entry (R22).
         """
         index = quorum_index(self._configuration, self._match())
         if index <= self._log.commit or self._log.term_at(index) != self._term:
@@ -333,14 +337,14 @@ class Replicator:
         return self._log.commit_to(index)
 
     def _match(self) -> dict[NodeId, RaftIndex]:
-        """Return the last index that each voter, and this node, holds durably."""
+        """Return the last durable index of each voter and of this node."""
         voters = (*self._configuration.voters, *self._configuration.incoming)
         match = {node: self.peers[node].match for node in voters if node != self._own_id}
         match[self._own_id] = self._log.stable
         return match
 
     def heartbeat_commit(self, peer: NodeId) -> RaftIndex:
-        """Return the commit index for a heartbeat: at most what the peer is known to hold (R19)."""
+        """Return the commit index for a heartbeat, capped at the peer's match index (R19)."""
         return min(self._log.commit, self.peers[peer].match)
 
     def tick(self) -> None:
@@ -349,9 +353,11 @@ class Replicator:
             progress.tick()
 
     def active(self) -> set[NodeId]:
-        """Return the nodes heard from within an election timeout, with this one (CheckQuorum)."""
+        """Return this node and the peers heard from within an election timeout (CheckQuorum)."""
         ticks = self._settings.election_ticks
-        return {node for node, each in self.peers.items() if each.is_active(ticks)} | {self._own_id}
+        return {node for node, progress in self.peers.items() if progress.is_active(ticks)} | {
+            self._own_id
+        }
 
 
 ENTRY_FRAME_BYTES = 64
@@ -359,30 +365,31 @@ ENTRY_FRAME_BYTES = 64
 
 
 class Leader:
-    """One term of a leader. It ends with the term, or when a method says that it is over.
+    """The leader state for one term. Discarded when the term ends or a method says to step down.
 
-    next_consents: a majority's consents to the next term; empty until they are gathered.
-    transferee: the node that is to lead next, None unless a transfer runs.
-    uncommitted_bytes: size of this term's own entries that are not committed.
+    Attributes:
+        next_consents: A majority's consents to the next term. Empty until they are collected.
+        transferee: The target of the leadership transfer in progress, or None.
+        uncommitted_bytes: Total size of this term's uncommitted entries.
     """
 
     __slots__ = (
         "_configuration",
         "_consents",
-        "_first_own",
-        "_last_step",
+        "_election_elapsed",
+        "_heartbeat_elapsed",
         "_log",
-        "_next",
+        "_next_term_votes",
         "_node_id",
         "_outbox",
+        "_pending_change_index",
         "_proposals",
         "_reads",
         "_refused_early",
         "_replicator",
         "_settings",
-        "_since_heartbeat",
-        "_since_renewal",
         "_term",
+        "_term_first_index",
         "_transfer_ticks",
         "transferee",
         "uncommitted_bytes",
@@ -401,34 +408,34 @@ class Leader:
         proposals: Proposals,
         reads: Reads,
     ) -> None:
-        """Begin to lead, and send the first heartbeats. consents: those to this term."""
+        """Start leading and send the first heartbeats. `consents` are those to this term."""
         self._node_id = node_id
         self._term = term
         self._settings = settings
         self._consents = consents
         self._configuration = configuration
-        self._next = VoteCount({node_id: proposals.sign_term(term + 1)})
+        self._next_term_votes = VoteCount({node_id: proposals.sign_term(term + 1)})
         self._log = log
         self._outbox = outbox
         self._proposals = proposals
         self._reads = reads
         self._replicator = Replicator(node_id, term, log, settings, configuration)
         self._refused_early: set[NodeId] = set()
-        self._first_own = log.last + 1
-        self._last_step = log.last
-        self._since_heartbeat = 0
-        self._since_renewal = 0
+        self._term_first_index = log.last + 1
+        self._pending_change_index = log.last
+        self._heartbeat_elapsed = 0
+        self._election_elapsed = 0
         self._transfer_ticks = 0
         self.transferee: NodeId | None = None
         self.uncommitted_bytes = 0
-        reads.lead()
+        reads.reset_rounds()
         for peer in self.peers:
             outbox.send(peer, m.NewTerm(term, consents))
         self._heartbeat(self.peers)
 
     @property
     def peers(self) -> dict[NodeId, PeerProgress]:
-        """The progress of every other member, to be read only."""
+        """The progress of every other member. Do not modify it."""
         return self._replicator.peers
 
     # Proposals.
@@ -439,7 +446,7 @@ class Leader:
         """Append an entry of this term and send it to the peers. Returns its index."""
         if self.transferee is not None:
             return ProposalRefused("transferring", self._node_id)
-        if changes_configuration and not self._may_step(applied):
+        if changes_configuration and not self._may_change_configuration(applied):
             return ProposalRefused("change-pending", self._node_id)
         size = len(data) + ENTRY_FRAME_BYTES
         if self.uncommitted_bytes and (
@@ -456,49 +463,48 @@ class Leader:
         self._log.append([Logged(entry, entry_hash)])
         self.uncommitted_bytes += size
         if changes_configuration:
-            self._last_step = RaftIndex(index)
-        self._spread()
+            self._pending_change_index = RaftIndex(index)
+        self._broadcast_append()
         return RaftIndex(index)
 
-    def _may_step(self, applied: int) -> bool:
-        """Return True if a configuration step may be proposed.
+    def _may_change_configuration(self, applied: int) -> bool:
+        """Return True if a configuration change may be proposed.
 
-        Any inherited entry may have been one.
+        Any entry inherited from an earlier term may have been one.
         """
-        return self._committed_own and applied >= self._last_step
+        return self._has_committed_in_term and applied >= self._pending_change_index
 
     @property
-    def _committed_own(self) -> bool:
-        return self._log.commit >= self._first_own
+    def _has_committed_in_term(self) -> bool:
+        return self._log.commit >= self._term_first_index
 
     def advance_commit(self) -> bool:
-        """Commit what a quorum holds, and tell all peers.
-
-        Returns True if the commit index moved.
-        """
+        """Commit what a quorum has stored and notify the peers. Returns True on progress."""
         before = self._log.commit
         if not self._replicator.maybe_commit():
             if self._configuration.incoming:
-                self._spread()
+                self._broadcast_append()
             return False
-        first = max(before + 1, self._first_own)
+        first = max(before + 1, self._term_first_index)
         self.uncommitted_bytes -= self._log.size_of(first, self._log.commit)
-        self._spread(tells=True)
-        if before < self._first_own:
+        self._broadcast_append(announce_commit=True)
+        if before < self._term_first_index:
             self.begin_reads()
         return True
 
-    # Time.
+    # Ticks and heartbeats.
 
     def tick(self) -> bool:
-        """Count one tick. Returns False if this node must stop leading."""
-        held = [peer for peer, each in self.peers.items() if each.again_bytes >= AGAIN_BYTES_MAX]
+        """Count one tick. Returns False if this node must step down."""
+        throttled = [
+            peer for peer, state in self.peers.items() if state.resent_bytes >= RESENT_BYTES_MAX
+        ]
         self._replicator.tick()
-        for peer in held:
+        for peer in throttled:
             if (
                 self.peers[peer].flow is ProgressState.REPLICATE
-            ):  # a probe waits for a heartbeat's answer
-                self._feed(peer)
+            ):  # a probe waits for a heartbeat response
+                self._send_appends(peer)
         if self._settings.check_quorum and not is_quorum(
             self._configuration, self._replicator.active()
         ):
@@ -506,26 +512,30 @@ class Leader:
         if self.transferee is not None:
             if not self._tick_transfer():
                 return False
-        elif self._committed_own and not self._votes and not self._hand_over():
+        elif (
+            self._has_committed_in_term
+            and not self._is_voter
+            and not self._transfer_to_best_voter()
+        ):
             return False
-        self._since_renewal += 1
-        if self._since_renewal >= self._settings.election_ticks:
-            self._since_renewal = 0
+        self._election_elapsed += 1
+        if self._election_elapsed >= self._settings.election_ticks:
+            self._election_elapsed = 0
             self._heartbeat(self._configuration.learners)
             self._refused_early.clear()
             for peer, progress in self.peers.items():
                 if progress.flow is ProgressState.SNAPSHOT:
                     self._outbox.send(peer, self._replicator.offer(peer))
-        self._since_heartbeat += 1
-        if self._since_heartbeat >= self._settings.heartbeat_ticks:
-            self._since_heartbeat = 0
+        self._heartbeat_elapsed += 1
+        if self._heartbeat_elapsed >= self._settings.heartbeat_ticks:
+            self._heartbeat_elapsed = 0
             self._heartbeat((*self._configuration.voting, *self._probed_learners()))
-            self._tell_transferee()
+            self._send_timeout_now()
         return True
 
     def _probed_learners(self) -> list[NodeId]:
-        """Return the learners that get every heartbeat, because a lost probe waits for one."""
-        learners = self._configuration.learners if self._since_renewal else ()
+        """Return the learners being probed. They get every heartbeat, to retry a lost probe."""
+        learners = self._configuration.learners if self._election_elapsed else ()
         return [
             peer
             for peer in learners
@@ -533,29 +543,31 @@ class Leader:
         ]
 
     def _heartbeat(self, members: Iterable[NodeId]) -> None:
-        """Send heartbeats. A learner that is not probed gets one per election timeout."""
+        """Send heartbeats. A learner that is not being probed gets one per election timeout."""
         for peer in members:
             if peer != self._node_id:
                 commit = self._replicator.heartbeat_commit(peer)
                 self._outbox.send(peer, m.Heartbeat(self._term, commit, self._reads.round))
         if self._settings.pre_vote and not self.next_consents:
-            self._ask_consents()
+            self._request_consents()
 
     # Consents to the next term.
 
     @property
     def next_consents(self) -> Consents:
-        """The consents of a majority of every set of voters in force, or empty."""
-        return self._next.consents if self._next.won(self._configuration) else ()
+        """The consents of a majority of every voter set in effect, or empty."""
+        return (
+            self._next_term_votes.consents if self._next_term_votes.won(self._configuration) else ()
+        )
 
     @property
-    def _may_be_followed(self) -> bool:
-        """True if another term may begin now. Without PreVote it always may."""
+    def _can_start_next_term(self) -> bool:
+        """True if the next term may start now, which is always the case without PreVote."""
         return not self._settings.pre_vote or bool(self.next_consents)
 
     @property
-    def renews(self) -> bool:
-        """True if a new term is due (rule 7) and may begin."""
+    def needs_new_term(self) -> bool:
+        """True if a new term is needed (rule 7) and may start."""
         if not self._settings.pre_vote:
             return False
         signers = {voter for voter, _ in self._consents}
@@ -563,17 +575,19 @@ class Leader:
             is_majority(voters, signers)
             for voters in (self._configuration.voters, self._configuration.incoming)
         )
-        return not proved and self._votes and self._may_be_followed and self.transferee is None
+        return (
+            not proved and self._is_voter and self._can_start_next_term and self.transferee is None
+        )
 
-    def consented(self, voter: NodeId, consent: bytes | None) -> None:
-        """Record a voter's checked consent to the next term.
+    def record_consent(self, voter: NodeId, consent: bytes | None) -> None:
+        """Record a voter's verified consent to the next term.
 
-        consent: None if the voter refused. It is then asked again.
+        After a refusal (None), it is retried.
         """
         if consent is not None:
-            self._next.record(voter, granted=True, consent=consent)
+            self._next_term_votes.record(voter, granted=True, consent=consent)
 
-    def _ask_consents(self) -> None:
+    def _request_consents(self) -> None:
         request = m.PreVoteRequest(
             self._term,
             self._log.last,
@@ -582,67 +596,73 @@ class Leader:
             self._consents,
         )
         for voter in self._configuration.voting:
-            if voter != self._node_id and voter not in self._next.granted:
+            if voter != self._node_id and voter not in self._next_term_votes.granted:
                 self._outbox.send(voter, request)
 
     # Peers.
 
     def reconnected(self, peer: NodeId) -> None:
-        """Probe the peer anew, or repeat its offer, because messages to it may be lost.
+        """Probe the peer again, or repeat the snapshot offer, because messages may have been lost.
 
-        A peer that has just started may drop the probe. The leader waits seconds for the answer to
-        a large entry (QUIET_BYTES). So the probe carries no large entry.
+        A peer that has just started may drop the probe, and the leader would wait seconds for the
+        response to a large entry (QUIET_BYTES). The probe therefore carries no large entry.
         """
         if peer not in self.peers:
             return
         progress = self.peers[peer]
-        progress.lost()
+        progress.become_probe()
         if progress.flow is ProgressState.SNAPSHOT:
             self._outbox.send(peer, self._replicator.offer(peer))
             return
-        is_held = self._log.compacted.index < progress.next <= self._log.last
-        if is_held and len(self._log.get(progress.next).entry.data) > PROBE_BYTES:
-            progress.sent(last_index=progress.next - 1, size_bytes=0)  # this fills the window
-        self._feed(peer, asks=True)
+        is_in_log = self._log.compacted.index < progress.next <= self._log.last
+        if is_in_log and len(self._log.get(progress.next).entry.data) > PROBE_BYTES:
+            progress.on_sent(last_index=progress.next - 1, size_bytes=0)  # this fills the window
+        self._send_appends(peer, poll=True)
 
     def unreachable(self, peer: NodeId) -> None:
         """Probe the peer from the next heartbeat on, because messages to it are being lost."""
         if peer in self.peers:
-            self.peers[peer].lost()
+            self.peers[peer].become_probe()
 
-    def answered(
+    def handle_response(
         self, sender: NodeId, message: m.AppendReply | m.AppendRefused | m.HeartbeatReply
     ) -> bool:
-        """Process a peer's answer in this term. Returns False if this node must stop leading."""
+        """Handle a peer's response in this term. Returns False if this node must step down."""
         if sender not in self.peers:
             return True
         progress = self.peers[sender]
         progress.silent_ticks = 0
         match message:
             case m.AppendReply():
-                self._acknowledged(sender, progress, message)
+                self._handle_append_reply(sender, progress, message)
             case m.AppendRefused() if message.early:
                 self._refused_early.add(sender)
-                progress.lost()
-                return not is_lost(self._configuration, self._refused_early)
+                progress.become_probe()
+                return not is_quorum_impossible(self._configuration, self._refused_early)
             case m.AppendRefused():
-                agree = self._log.newest_at_most(index=message.hint_index, term=message.hint_term)
-                if progress.refused(previous_index=message.previous_index, agree_index=agree.index):
-                    self._feed(sender)
+                agree = self._log.find_conflict_by_term(
+                    index=message.hint_index, term=message.hint_term
+                )
+                if progress.on_rejected(
+                    previous_index=message.previous_index, agree_index=agree.index
+                ):
+                    self._send_appends(sender)
             case _:
-                self._reads.answered(sender, message.round)
+                self._reads.record_ack(sender, message.round)
                 self._finish_reads()
-                if progress.heard():
-                    self._feed(sender, asks=True)
+                if progress.on_heartbeat_reply():
+                    self._send_appends(sender, poll=True)
         return True
 
-    def _acknowledged(self, sender: NodeId, progress: PeerProgress, reply: m.AppendReply) -> None:
-        """Record how far the peer's log goes, if this log has the same hash there (R18).
+    def _handle_append_reply(
+        self, sender: NodeId, progress: PeerProgress, reply: m.AppendReply
+    ) -> None:
+        """Advance the peer's match index, provided this log has the same hash there (R18).
 
-        Another hash at the same index and term shows that an earlier leader signed two logs (A1).
-        They part somewhere in that leader's term, so the leader sends its entries from the start of
-        that term. A peer that was probed while others committed hears of the commit now, not with
-        the next heartbeat.
+        A different hash at the same index and term means that an earlier leader equivocated (A1).
+        The logs diverge somewhere in that term, so the leader resends from its start. A peer that
+        was being probed while others committed learns the commit index now, not at the next
+        heartbeat.
         """
         if reply.index < self._log.compacted.index:
             if progress.flow is ProgressState.SNAPSHOT and reply.index >= progress.offered:
@@ -652,28 +672,27 @@ class Leader:
         if point is None:
             return
         if point.hash != reply.hash:
-            agree = self._log.newest_at_most(index=reply.index, term=point.term - 1)
-            if progress.refused(previous_index=reply.index, agree_index=agree.index):
-                self._feed(sender)
+            agree = self._log.find_conflict_by_term(index=reply.index, term=point.term - 1)
+            if progress.on_rejected(previous_index=reply.index, agree_index=agree.index):
+                self._send_appends(sender)
             return
         self._refused_early.discard(sender)
-        late = progress.flow is not ProgressState.REPLICATE and self._committed_own
-        progress.acknowledged(reply.index)
+        missed_commit = progress.flow is not ProgressState.REPLICATE and self._has_committed_in_term
+        progress.on_acknowledged(reply.index)
         if not self.advance_commit():
-            self._feed(sender, tells=late)
+            self._send_appends(sender, announce_commit=missed_commit)
         if sender == self.transferee:
-            self._tell_transferee()
+            self._send_timeout_now()
 
-    def _spread(self, *, tells: bool = False) -> None:
+    def _broadcast_append(self, *, announce_commit: bool = False) -> None:
         for peer in self.peers:
-            self._feed(peer, tells=tells)
+            self._send_appends(peer, announce_commit=announce_commit)
 
-    def _feed(self, peer: NodeId, *, tells: bool = False, asks: bool = False) -> None:
-        """Send what the peer's window has room for.
-
-        tells, asks: as in `Replicator.next_message`.
-        """
-        message = self._replicator.next_message(peer, tells=tells, asks=asks)
+    def _send_appends(
+        self, peer: NodeId, *, announce_commit: bool = False, poll: bool = False
+    ) -> None:
+        """Send appends until the peer's window is full. See `Replicator.next_message`."""
+        message = self._replicator.next_message(peer, announce_commit=announce_commit, poll=poll)
         while message is not None:
             self._outbox.send(peer, message)
             if not (isinstance(message, m.Append) and message.entries):
@@ -681,9 +700,9 @@ class Leader:
             message = self._replicator.next_message(peer)
 
     def adopt(self, configuration: Configuration) -> bool:
-        """Use another configuration. Returns False if this node must stop leading.
+        """Switch to a new configuration. Returns False if this node must step down.
 
-        Quorums may be easier to reach now, so commits and reads are checked again.
+        The quorum may now be easier to reach, so commits and reads are re-evaluated.
         """
         self._configuration = configuration
         self._replicator.adopt(configuration)
@@ -692,73 +711,70 @@ class Leader:
             self.transferee = None
         self.advance_commit()
         self._finish_reads()
-        return self._votes or self.transferee is not None or self._hand_over()
+        return self._is_voter or self.transferee is not None or self._transfer_to_best_voter()
 
-    # Handing over.
+    # Leadership transfer.
 
     @property
-    def _votes(self) -> bool:
-        """True if this node may go on leading (rules 6 and 9)."""
+    def _is_voter(self) -> bool:
+        """True if this node may remain the leader (rules 6 and 9)."""
         return self._node_id in self._configuration.voters
 
     def transfer(self, target: NodeId) -> TransferRefused | None:
-        """Begin to hand over to a voter. Returns None if the transfer runs now."""
+        """Start transferring leadership to a voter. Returns None if the transfer is running."""
         if target == self._node_id:
             return TransferRefused("itself")
         if target not in self._configuration.voters:
             return TransferRefused("not-a-voter")
         if self.transferee not in (None, target):
             return TransferRefused("transferring")
-        if not self._outbox.understands(target, m.TimeoutNow):
+        if not self._outbox.supports(target, m.TimeoutNow):
             return TransferRefused("too-old")
         if self.transferee is None:
             self.transferee = target
             self._transfer_ticks = 0
-            self._feed(target)
-            self._tell_transferee()
+            self._send_appends(target)
+            self._send_timeout_now()
         return None
 
-    def _hand_over(self) -> bool:
-        """Hand over to the voter with the longest log. Returns False if no voter can be told.
+    def _transfer_to_best_voter(self) -> bool:
+        """Transfer leadership to the voter with the longest log. Returns False if none can accept.
 
-        The voter does not campaign before it has executed the newest commits. So the leader also
-        asks it for an answer, and tells it again when it answers.
+        The voter does not campaign until it has applied the latest commits, so the leader also
+        polls it, and repeats TimeoutNow when it responds.
         """
         ticks = self._settings.election_ticks
-        able = [
+        candidates = [
             (not self.peers[peer].is_active(ticks), -self.peers[peer].match, peer)
             for peer in self._configuration.voters
-            if self._outbox.understands(peer, m.TimeoutNow)
+            if self._outbox.supports(peer, m.TimeoutNow)
         ]
-        if not able or self.transfer(min(able)[2]) is not None:
+        if not candidates or self.transfer(min(candidates)[2]) is not None:
             return False
-        self._feed(min(able)[2], asks=True)
+        self._send_appends(min(candidates)[2], poll=True)
         return True
 
     def _tick_transfer(self) -> bool:
-        """Give the transfer up after an election timeout.
-
-        Returns False if this node must stop leading.
-        """
+        """Abort the transfer after an election timeout. Returns False to step down."""
         self._transfer_ticks += 1
         if self._transfer_ticks < self._settings.election_ticks:
             return True
         self.transferee = None
-        return self._votes
+        return self._is_voter
 
-    def _tell_transferee(self) -> None:
-        """Tell the target to campaign, if its log is complete. Repeated with each heartbeat."""
+    def _send_timeout_now(self) -> None:
+        """Send TimeoutNow to the transferee if it has caught up. Repeated with each heartbeat."""
         if self.transferee is None or self.peers[self.transferee].match < self._log.last:
             return
-        if not self._may_be_followed:
+        if not self._can_start_next_term:
             return
         self._outbox.send(self.transferee, m.TimeoutNow(self._term, self.next_consents))
 
-    # Reads (thesis §6.4).
+    # Linearizable reads (thesis §6.4).
 
     def begin_reads(self) -> None:
         """Start a round of read confirmation, if an entry of this term is committed (R48)."""
-        if self._committed_own and self._reads.begin(self._log.commit):
+        if self._has_committed_in_term and self._reads.begin(self._log.commit):
             self._heartbeat(self._configuration.voting)
             self._finish_reads()
 

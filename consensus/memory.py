@@ -1,6 +1,6 @@
-"""A store in memory and proposals without signatures, for tests, comparisons and first drivers.
+"""In-memory storage and unsigned proposals, for tests, comparisons and simple drivers.
 
-`MemoryStorage.write` also shows in short how any store has to process a write.
+`MemoryStorage.write` is also the reference for how any storage must process a write.
 """
 
 from dataclasses import dataclass, field
@@ -12,7 +12,7 @@ from consensus.types import NO_HASH, EntryPoint, HardState, LogEntry, Logged, No
 
 @dataclass(slots=True)
 class MemoryStorage:
-    """A `LogStorage` in memory. It is lost with the process."""
+    """A `LogStorage` in memory, which does not survive the process."""
 
     hard: HardState = HardState()
     start: EntryPoint = EntryPoint(0, 0, NO_HASH)
@@ -20,7 +20,7 @@ class MemoryStorage:
     last: int = 0
 
     def write(self, unwritten: Unwritten) -> None:
-        """Carry out a write. A store on disk does it all or not at all, and syncs."""
+        """Apply a write. Storage on disk must do this atomically and sync."""
         if unwritten.hard_state is not None:
             self.hard = unwritten.hard_state
         if unwritten.log_start is not None:
@@ -31,11 +31,11 @@ class MemoryStorage:
             del self.entries[index]
 
     def hard_state(self) -> HardState:
-        """Return the newest hard state that was written."""
+        """Return the last hard state that was written."""
         return self.hard
 
     def compacted(self) -> EntryPoint:
-        """Return the place just before the log's first entry."""
+        """Return the position just before the log's first entry."""
         return self.start
 
     def last_index(self) -> int:
@@ -48,7 +48,7 @@ class MemoryStorage:
 
 
 class UnsignedProposals:
-    """`Proposals` for nodes that trust each other and run on one clock."""
+    """`Proposals` for nodes that trust each other and share one clock."""
 
     def sign(self, *, term: int, index: int, previous_hash: bytes, data: bytes) -> bytes:
         """Return an empty signature."""
@@ -56,8 +56,8 @@ class UnsignedProposals:
 
     def entry_hash(self, entry: LogEntry, previous_hash: bytes) -> bytes:
         """Return SHA-256 over the previous hash, term, index and data."""
-        place = entry.term.to_bytes(8, "big") + entry.index.to_bytes(8, "big")
-        return sha256(previous_hash + place + entry.data).digest()
+        position = entry.term.to_bytes(8, "big") + entry.index.to_bytes(8, "big")
+        return sha256(previous_hash + position + entry.data).digest()
 
     def check(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
         """Accept every entry."""
@@ -71,8 +71,8 @@ class UnsignedProposals:
         """Accept every consent."""
         return True
 
-    def seal(self, *, term: int, index: int) -> bytes:
-        """Return an empty seal."""
+    def mac(self, *, term: int, index: int) -> bytes:
+        """Return an empty MAC."""
         return b""
 
     def now_ms(self) -> int:

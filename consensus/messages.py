@@ -1,23 +1,23 @@
-"""The messages of the consensus protocol: one frozen, tagged struct each.
+"""The messages of the consensus protocol, each a frozen, tagged struct.
 
-Every message carries its sender's term (Raft §5.1). It does not name its sender: the caller knows
-the sender from the authenticated connection.
+Every message carries its sender's term (Raft §5.1). It does not identify its sender, which the
+caller knows from the authenticated connection.
 
-A receiver enters a higher term only if it sees the *consents*: the signatures of a majority of the
-voters that this term may begin. `PreVoteReply` brings one voter's consent. `PreVoteRequest`,
-`VoteRequest`, `TimeoutNow` and `NewTerm` show the consents that were gathered.
+A receiver advances to a higher term only on seeing the *consents*: signatures by a majority of the
+voters that this term may begin. `PreVoteReply` carries one voter's consent. `PreVoteRequest`,
+`VoteRequest`, `TimeoutNow` and `NewTerm` carry the collected consents.
 
-A message that promises something carries a *seal*: a keyed digest that only its sender can make.
-The receiver keeps it. A sender that lost its store asks its peers for its promises, and believes
-only those that come with a seal.
+A message that makes a promise (a vote or an acknowledgement) carries a MAC that only its sender can
+compute, and the receiver stores it. A sender that has lost its storage asks its peers for its
+promises, and trusts only those with a valid MAC.
 
-| version | knows                                                             |
+| version | supports                                                          |
 |---------|-------------------------------------------------------------------|
 | 1       | elections, replication, reads (tags 1 to 11, and 14)              |
 | 2       | also TimeoutNow, SnapshotOffer (12 and 13)                        |
 
-A node speaks every version in `PROTOCOL_VERSIONS`. It sends a peer only messages that the peer's
-version knows, so a cluster can be upgraded one node at a time.
+A node supports every version in `PROTOCOL_VERSIONS`. It sends a peer only messages that the peer's
+version supports, which allows rolling upgrades.
 """
 
 from typing import Annotated
@@ -25,36 +25,40 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from consensus.types import Consents, Digest, LogEntry, Number, Seal
+from consensus.types import Consents, Digest, LogEntry, Mac, Number
 
 PROTOCOL_VERSIONS = (1, 2)
-"""The versions this code speaks, oldest first."""
+"""The supported protocol versions, oldest first."""
 
 PROTOCOL_VERSION = PROTOCOL_VERSIONS[-1]
-"""The newest of them. A peer is taken to speak it until it says otherwise."""
+"""The latest version. It is assumed for a peer until the peer reports another."""
 
 SIGNATURE_BYTES_MAX = 64
-"""Limit of a signature in a message."""
+"""Maximum size of a signature in a message."""
 
 ENTRIES_MAX = 4_096
-"""Limit of the entries in one append."""
+"""Maximum number of entries in one append."""
 
 Signature = Annotated[bytes, Meta(max_length=SIGNATURE_BYTES_MAX)]
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """Base of all messages. term: the sender's."""
+    """Base class of all messages.
+
+    Attributes:
+        term: The sender's current term.
+    """
 
     term: Number
 
 
 class PreVoteRequest(Message, frozen=True, tag=1):
-    """A candidate's question whether the receiver would vote for it (thesis §9.6).
+    """Asks whether the receiver would vote for the sender, without starting a term (thesis §9.6).
 
-    It begins no term.
-    time_ms: the sender's clock. Voters refuse a candidate whose clock is ahead of theirs, and for a
-    while one whose clock is behind.
-    consents: to `term`.
+    Attributes:
+        time_ms: The sender's clock. Voters reject a candidate whose clock is ahead of theirs and,
+            for a limited time, one whose clock is behind.
+        consents: The consents to `term`.
     """
 
     last_index: Number
@@ -64,10 +68,11 @@ class PreVoteRequest(Message, frozen=True, tag=1):
 
 
 class PreVoteReply(Message, frozen=True, tag=2):
-    """The answer to a PreVoteRequest.
+    """The response to a PreVoteRequest.
 
-    consent: the voter's signature that the term after `term` may begin (`Proposals.sign_term`);
-    empty in a refusal.
+    Attributes:
+        consent: The voter's signature that term + 1 may begin (`Proposals.sign_term`). Empty in a
+            rejection.
     """
 
     granted: bool
@@ -75,37 +80,41 @@ class PreVoteReply(Message, frozen=True, tag=2):
 
 
 class VoteRequest(Message, frozen=True, tag=3):
-    """RequestVote (Raft §5.2, §5.4.1). The sender's vote for itself is durable.
+    """RequestVote (Raft §5.2, §5.4.1). The sender's vote for itself is already durable.
 
-    consents: to `term`. seal: the candidate's on its vote for itself.
+    Attributes:
+        consents: The consents to `term`.
+        mac: The candidate's MAC over its vote for itself.
     """
 
     last_index: Number
     last_term: Number
     time_ms: Number
     consents: Consents = ()
-    seal: Seal = b""
+    mac: Mac = b""
 
 
 class VoteReply(Message, frozen=True, tag=4):
-    """The answer to a VoteRequest. A granted vote is durable before it leaves.
+    """The response to a VoteRequest. A granted vote is durable before it is sent.
 
-    seal: the voter's on its vote; empty in a refusal.
+    Attributes:
+        mac: The voter's MAC over its vote. Empty in a rejection.
     """
 
     granted: bool
-    seal: Seal = b""
+    mac: Mac = b""
 
 
 class Append(Message, frozen=True, tag=5):
     """AppendEntries (Raft §5.3).
 
-    Without entries it announces a commit index, or asks how far a log reaches.
+    An append without entries announces a commit index or polls the end of the receiver's log. The
+    receiver does not respond to one that advances its commit index.
 
-    The receiver does not answer an append that has no entries and raises its commit index.
-
-    previous_index, previous_term: the entry just before the first of `entries`.
-    commit: the leader's commit index.
+    Attributes:
+        previous_index: Index of the entry that precedes `entries`.
+        previous_term: Term of that entry.
+        commit: The leader's commit index.
     """
 
     previous_index: Number
@@ -115,22 +124,27 @@ class Append(Message, frozen=True, tag=5):
 
 
 class AppendReply(Message, frozen=True, tag=6):
-    """A follower's acknowledgement: its log is durable and equal to the leader's up to `index`.
+    """A follower's acknowledgement that its log is durable and matches the leader's up to `index`.
 
-    hash: of the entry at `index`. seal: the sender's on term and index.
+    Attributes:
+        hash: Hash of the entry at `index`.
+        mac: The sender's MAC over term and index.
     """
 
     index: Number
     hash: Digest
-    seal: Seal = b""
+    mac: Mac = b""
 
 
 class AppendRefused(Message, frozen=True, tag=7):
-    """A follower's refusal: its log lacks `previous_index`, or an entry comes too early.
+    """A follower's rejection: its log lacks `previous_index`, or an entry is from the future.
 
-    hint_index, hint_term: where the follower's log may agree: its newest entry at or before
-    previous_index whose term is at most previous_term.
-    early: the entries are refused because their time is ahead of the follower's clock.
+    Attributes:
+        hint_index: Where the logs may agree: the follower's last entry at or before previous_index
+            whose term is at most previous_term.
+        hint_term: Term of that entry.
+        early: True if the entries were rejected because their timestamps are ahead of the
+            follower's clock.
     """
 
     previous_index: Number
@@ -140,10 +154,11 @@ class AppendRefused(Message, frozen=True, tag=7):
 
 
 class Heartbeat(Message, frozen=True, tag=8):
-    """A leader's regular sign of life.
+    """A leader's periodic heartbeat.
 
-    commit: at most the last index that the receiver is known to hold (R19).
-    round: the newest round of read confirmation (thesis §6.4).
+    Attributes:
+        commit: The commit index, capped at the receiver's match index (R19).
+        round: The latest ReadIndex round (thesis §6.4).
     """
 
     commit: Number
@@ -151,21 +166,22 @@ class Heartbeat(Message, frozen=True, tag=8):
 
 
 class HeartbeatReply(Message, frozen=True, tag=9):
-    """A follower's answer: it still followed this leader when the heartbeat of `round` came."""
+    """Confirms that the sender still followed this leader at the heartbeat of `round`."""
 
     round: Number
 
 
 class ReadRequest(Message, frozen=True, tag=10):
-    """A follower's question for the index that a read must see (thesis §6.4)."""
+    """A follower's ReadIndex request for the index that a read must observe (thesis §6.4)."""
 
     token: Number
 
 
 class ReadReply(Message, frozen=True, tag=11):
-    """The answer to a ReadRequest.
+    """The response to a ReadRequest.
 
-    index: the read may run once it is applied; None: ask again later.
+    Attributes:
+        index: The read may run once this index is applied. None means retry later.
     """
 
     token: Number
@@ -173,21 +189,26 @@ class ReadReply(Message, frozen=True, tag=11):
 
 
 class TimeoutNow(Message, frozen=True, tag=12):
-    """A leader's request that the receiver take over: it campaigns at once (thesis §3.10).
+    """Tells the target of a leadership transfer to campaign immediately (thesis §3.10).
 
-    consents: to the next term, which the leader has gathered.
+    Attributes:
+        consents: The consents to the next term, which the leader has collected.
     """
 
     consents: Consents = ()
 
 
 class SnapshotOffer(Message, frozen=True, tag=13):
-    """A leader's offer of the state where its log begins (Raft §7).
+    """A leader's offer of the snapshot at the start of its log (Raft §7).
 
-    The receiver's next entry is compacted there. Its driver fetches the state at that place, or a
-    later one, and checks it. Then the receiver acknowledges with an AppendReply.
+    It is sent when the leader has compacted the receiver's next entry. The receiver's driver
+    fetches and verifies that snapshot or a later one. The receiver then acknowledges with an
+    AppendReply.
 
-    index, entry_term, hash: of the last entry that the leader has compacted.
+    Attributes:
+        index: Index of the last entry that the leader has compacted.
+        entry_term: Term of that entry.
+        hash: Hash of that entry.
     """
 
     index: Number
@@ -196,11 +217,12 @@ class SnapshotOffer(Message, frozen=True, tag=13):
 
 
 class NewTerm(Message, frozen=True, tag=14):
-    """A node's notice that it is in `term`, so that the receiver can enter it too.
+    """Announces the sender's term, so that the receiver can advance to it.
 
-    It also answers a leader of a later term that has not shown its consents.
+    It is also the response to a leader of a later term that has not presented its consents.
 
-    consents: to `term`.
+    Attributes:
+        consents: The consents to `term`.
     """
 
     consents: Consents = ()
@@ -224,11 +246,11 @@ AnyMessage = (
 )
 
 
-def since(kind: type[Message]) -> int:
-    """Return the first version that knows this kind of message."""
+def min_version(kind: type[Message]) -> int:
+    """Return the first protocol version that supports this kind of message."""
     return 2 if kind in (TimeoutNow, SnapshotOffer) else 1
 
 
 def for_version(message: AnyMessage, version: int) -> AnyMessage | None:
-    """Return the message if a peer that speaks `version` knows it, else None."""
-    return message if version >= since(type(message)) else None
+    """Return the message if protocol `version` supports it, otherwise None."""
+    return message if version >= min_version(type(message)) else None

@@ -1,7 +1,7 @@
-"""The types that pass between the core and its driver.
+"""The types exchanged between the Raft core and its driver.
 
-The driver can carry out a `Ready` at once. It must make an `Unwritten` durable and then call
-`persisted()`. Until then the core holds back the messages that rest on it.
+The driver can act on a `Ready` immediately. It must persist an `Unwritten` and then call
+`persisted()`. Until then, the core holds back the messages that depend on it.
 """
 
 from enum import Enum
@@ -14,7 +14,7 @@ from consensus.types import EntryPoint, HardState, LogEntry, Logged, NodeId, Raf
 
 
 class EntryVerdict(Enum):
-    """A node's judgement of an entry that another node proposes."""
+    """The result of validating an entry that another node has proposed."""
 
     ACCEPT = "accept"
     FORGED = "forged"
@@ -23,10 +23,10 @@ class EntryVerdict(Enum):
 
 
 class Proposals(Protocol):
-    """The port that signs, hashes and judges entries, and reads the wall clock.
+    """The interface through which the core signs, hashes and validates entries and reads the clock.
 
-    All methods but `now_ms`, `is_early` and `is_late` are pure. Signatures of terms have at most
-    `SIGNATURE_BYTES_MAX` bytes.
+    All methods except `now_ms`, `is_early` and `is_late` are pure functions. Term signatures have
+    at most `SIGNATURE_BYTES_MAX` bytes.
     """
 
     def sign(self, *, term: int, index: int, previous_hash: bytes, data: bytes) -> bytes:
@@ -36,24 +36,28 @@ class Proposals(Protocol):
         """Return the entry's hash, 32 bytes, which also covers `previous_hash`."""
 
     def check(self, entry: LogEntry, previous_hash: bytes) -> EntryVerdict:
-        """Judge an entry.
+        """Validate an entry.
 
-        Returns FORGED if the signature is not its proposer's or the data is no entry. Returns EARLY
-        if its time is too far ahead of this node's clock, and FAR_AHEAD if it is so far ahead that
-        this node does not believe the leader that the entry is committed.
+        Returns:
+            FORGED if the signature is not the proposer's or the data is malformed. EARLY if its
+            timestamp is too far ahead of this node's clock. FAR_AHEAD if it is so far ahead that
+            this node does not trust the leader's claim that the entry is committed. Otherwise
+            ACCEPT.
         """
 
     def sign_term(self, term: int) -> bytes:
-        """Return this node's signature that `term` may begin."""
+        """Return this node's signed consent that `term` may begin."""
 
     def check_term(self, *, voter: NodeId, term: int, signature: bytes) -> bool:
-        """Return True if `signature` is the voter's and says that `term` may begin."""
+        """Return True if `signature` is the voter's valid consent to `term`."""
 
-    def seal(self, *, term: int, index: int) -> bytes:
-        """Return this node's seal on its vote in `term`, or on its log.
+    def mac(self, *, term: int, index: int) -> bytes:
+        """Return this node's MAC over its vote in `term`, or over an acknowledgement of its log.
 
-        index: 0 for the vote, else the last index of the log that is sealed. No other node can make
-        the seal. The same call always gives the same bytes, at most `SEAL_BYTES_MAX`.
+        Only this node can compute it. It is deterministic and has at most `MAC_BYTES_MAX` bytes.
+
+        Args:
+            index: 0 for the vote, otherwise the acknowledged index.
         """
 
     def now_ms(self) -> int:
@@ -63,15 +67,17 @@ class Proposals(Protocol):
         """Return True if a candidate's clock is too far ahead of this node's."""
 
     def is_late(self, time_ms: int) -> bool:
-        """Return True if a candidate's clock is so late that another node should lead."""
+        """Return True if a candidate's clock is so far behind that another node should lead."""
 
 
 class ProposalRefused(msgspec.Struct, frozen=True):
-    """A refusal to propose data. This call has certainly not proposed it.
+    """A refused proposal. This call has definitely not appended it.
 
-    why: "not-leader" (`leader` is the leader, if known), "too-much-uncommitted" (try again later),
-    "transferring" (leadership is being handed over), or "change-pending" (a configuration step has
-    to wait for the one before, or for the term's first entry to commit).
+    Attributes:
+        why: "not-leader", "too-much-uncommitted" (retry later), "transferring" (a leadership
+            transfer is in progress), or "change-pending" (a configuration change must wait for the
+            previous one, or for the term's first entry to commit).
+        leader: The current leader, if known.
     """
 
     why: str
@@ -79,17 +85,19 @@ class ProposalRefused(msgspec.Struct, frozen=True):
 
 
 class TransferRefused(msgspec.Struct, frozen=True):
-    """A refusal to hand leadership over.
+    """A refused leadership transfer.
 
-    why: "not-leader", "itself" (the target leads already), "not-a-voter", "transferring" (to
-    another node), or "too-old" (the target's version knows no transfer).
+    Attributes:
+        why: "not-leader", "itself" (the target is already the leader), "not-a-voter",
+            "transferring" (to another node), or "too-old" (the target's protocol version does not
+            support transfers).
     """
 
     why: str
 
 
 class OutgoingMessage(msgspec.Struct, frozen=True):
-    """A message to a peer; it may be lost, doubled, late or out of order."""
+    """A message to a peer. It may be lost, duplicated, delayed or reordered."""
 
     to: NodeId
     message: AnyMessage
@@ -103,10 +111,11 @@ class ReadState(msgspec.Struct, frozen=True):
 
 
 class Equivocation(msgspec.Struct, frozen=True):
-    """Two entries that one leader signed in one term and that exclude each other.
+    """Two conflicting entries that one leader signed in one term.
 
-    Either both are for one index, and differ or build on different logs. Or `kept` is for the index
-    after `refused` and does not build on it. Both signatures are good, each over its previous hash.
+    Either both have the same index and differ in content or log prefix, or `kept` has the index
+    after `refused` and does not build on it. Both signatures are valid, each over its own previous
+    hash.
     """
 
     kept: LogEntry
@@ -116,7 +125,7 @@ class Equivocation(msgspec.Struct, frozen=True):
 
 
 class ReplacementRefused(msgspec.Struct, frozen=True):
-    """Evidence of an append that would have replaced a committed entry. The append was refused."""
+    """Evidence of a rejected append that would have replaced a committed entry."""
 
     sender: NodeId
     kept: LogEntry
@@ -129,7 +138,7 @@ Evidence = Equivocation | ReplacementRefused
 
 
 class SoftState(msgspec.Struct, frozen=True):
-    """The state that need not be durable: this node's role and its leader."""
+    """Volatile state that need not be persisted: this node's role and its leader."""
 
     role: Role
     term: Term
@@ -137,12 +146,9 @@ class SoftState(msgspec.Struct, frozen=True):
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True):
-    """A request for the state at `point` or later.
+    """A request to fetch the snapshot at `point` or later, because the leader compacted its log.
 
-    The leader has compacted entries this node lacks.
-
-    The driver may fetch the state from any node, and checks it. The leader's word is no proof
-    (R41).
+    The driver may fetch it from any node and must verify it. The leader's claim is not proof (R41).
     """
 
     leader: NodeId
@@ -150,11 +156,12 @@ class SnapshotRequest(msgspec.Struct, frozen=True):
 
 
 class Ready(msgspec.Struct, frozen=True):
-    """The work that the driver can carry out now, in any order.
+    """The work that the driver can do now, in any order.
 
-    committed: entries to execute, in order, each handed out once.
-    soft_state: set when it changed.
-    snapshot: a state to fetch. It is repeated from time to time until it is installed.
+    Attributes:
+        committed: Entries to apply, in order. Each is handed out once.
+        soft_state: The new soft state, or None if unchanged.
+        snapshot: A snapshot to fetch. The request is repeated periodically until it is installed.
     """
 
     messages: tuple[OutgoingMessage, ...]
@@ -170,11 +177,13 @@ NOTHING = Ready((), (), (), (), None, None)
 
 
 class Unwritten(msgspec.Struct, frozen=True):
-    """One synced write. Its entries replace all stored entries at their indexes and above.
+    """One atomic, synced write. Its entries replace all stored entries at or above their indexes.
 
-    hard_state: None if it did not change. log_start: the entry after which the log begins from now
-    on, None if that did not change; the same write removes entries at or below it. last_index: the
-    log's end after the write; the same write removes stored entries above it.
+    Attributes:
+        hard_state: The new hard state, or None if unchanged.
+        log_start: The position after which the log now starts, or None if unchanged. The write also
+            removes the entries at or below it.
+        last_index: The end of the log after the write. The write also removes the entries above it.
     """
 
     hard_state: HardState | None

@@ -1,4 +1,4 @@
-"""Raft's settings: ticks, sizes and windows, checked when they are set."""
+"""Raft settings: timeouts, size limits and flow-control windows."""
 
 from dataclasses import dataclass
 
@@ -9,21 +9,23 @@ from consensus.types import Tick
 class Settings:
     """The timeouts and limits of a node. Raises ValueError if one is out of range.
 
-    election_ticks: a node campaigns after this long without a leader, plus as much again at random.
-    heartbeat_ticks: interval of a leader's heartbeats, at most half of election_ticks.
-    append_bytes_max: data bytes in one append message, one entry at least.
-    in_flight_messages_max, in_flight_bytes_max: limits of the appends that a leader sends to one
-    peer ahead of its acknowledgements.
-    uncommitted_bytes_max: data bytes that a leader accepts ahead of commit. Beyond it, it refuses.
-    cached_bytes_max: data bytes of stored entries kept in memory.
-    committed_bytes_max: data bytes handed out for execution at once, one entry at least.
-    reads_max: reads of one node that wait for a leader's confirmation. Further ones are refused.
-    pre_vote: a node first asks whether it would be elected (thesis §9.6), and enters a term only
-    with the voters' signed consents. All nodes of a cluster have the same value.
-    check_quorum: a leader that does not hear from a quorum for election_ticks steps down, and
-    voters that hear from a leader refuse other candidates (thesis §4.2.3, §6.2).
-    Switch pre_vote and check_quorum off only in tests and comparisons: without them a node that is
-    cut off disturbs the others.
+    Disable `pre_vote` and `check_quorum` only in tests and comparisons. Without them, a partitioned
+    node disrupts the cluster.
+
+    Attributes:
+        election_ticks: Minimum election timeout. The actual timeout is random, up to twice as long.
+        heartbeat_ticks: Heartbeat interval, at most half of election_ticks.
+        append_bytes_max: Maximum entry data per append. At least one entry is always sent.
+        in_flight_messages_max: Maximum number of unacknowledged appends per peer.
+        in_flight_bytes_max: Maximum size of unacknowledged appends per peer.
+        uncommitted_bytes_max: Maximum uncommitted data. Beyond it, the leader refuses proposals.
+        cached_bytes_max: Maximum data of stored entries cached in memory.
+        committed_bytes_max: Maximum data handed out to be applied at once, but at least one entry.
+        reads_max: Maximum pending reads per node. Further reads are refused.
+        pre_vote: Run PreVote before an election (thesis §9.6), and advance to a term only with the
+            voters' signed consents. Must be the same on all nodes.
+        check_quorum: A leader steps down if it has not heard from a quorum for election_ticks, and
+            voters that hear from a leader reject other candidates (thesis §4.2.3, §6.2).
     """
 
     election_ticks: Tick = Tick(10)

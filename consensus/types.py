@@ -1,11 +1,11 @@
-"""Raft's basic types, and the rules for majorities.
+"""Basic Raft types and quorum arithmetic.
 
-The names are those of the paper (Ongaro and Ousterhout, "In Search of an Understandable Consensus
-Algorithm", 2014) and the thesis (Ongaro 2014). Terms and indexes are both integers, but have
-distinct types. A majority is one of one set, or of both sets while a change is joint (Raft §6).
+Names follow the paper (Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm",
+2014) and the thesis (Ongaro 2014). Terms and indexes are both integers but have distinct types. A
+quorum is a majority of the voters, or of both voter sets during joint consensus (Raft §6).
 
-Misuse of this package raises ValueError. Bad input from peers is ignored or becomes evidence.
-`LogBroken` ends a node that reads a broken store.
+Misuse of this package raises ValueError. Invalid input from peers is ignored or becomes evidence.
+`LogBroken` terminates a node whose storage is corrupt.
 """
 
 from collections.abc import Container, Mapping
@@ -19,7 +19,7 @@ Term = NewType("Term", int)
 """A period with at most one leader (Raft §5.1); 0 before the first election."""
 
 RaftIndex = NewType("RaftIndex", int)
-"""An entry's place in the log (Raft §5.3); the first entry is 1, 0 is before it."""
+"""An entry's position in the log (Raft §5.3). The first entry is 1, and 0 precedes it."""
 
 Tick = NewType("Tick", int)
 """A number of calls of `tick()`."""
@@ -28,9 +28,9 @@ NodeId: TypeAlias = bytes
 """A node's identifier; opaque here, compared and sorted as bytes."""
 
 CONSENTS_MAX = 256
-"""Limit of the signatures that open one term."""
+"""Maximum number of consents to one term."""
 
-SEAL_BYTES_MAX = 32
+MAC_BYTES_MAX = 32
 
 Number = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
@@ -38,13 +38,13 @@ Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
 Consent: TypeAlias = tuple[
     Annotated[bytes, Meta(max_length=32)], Annotated[bytes, Meta(max_length=64)]
 ]
-"""A voter and its signature that a term may begin."""
+"""A voter's id and its signature that a term may begin."""
 
 Consents: TypeAlias = Annotated[tuple[Consent, ...], Meta(max_length=CONSENTS_MAX)]
-"""Voters and their signatures that a term may begin, sorted by voter, each voter once."""
+"""The consents to one term, sorted by voter, at most one per voter."""
 
-Seal = Annotated[bytes, Meta(max_length=SEAL_BYTES_MAX)]
-"""A keyed digest by which a node recognises its own promise."""
+Mac = Annotated[bytes, Meta(max_length=MAC_BYTES_MAX)]
+"""A message authentication code by which a node recognizes its own vote or acknowledgement."""
 
 NO_HASH = bytes(32)
 
@@ -59,11 +59,15 @@ class Role(Enum):
 
 
 class LogEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """One entry of the log as its leader proposed and signed it.
+    """One log entry, as its leader proposed and signed it.
 
-    term, index: its place in the log. data: opaque to consensus; a ledger's is an `LogEntry`.
-    proposer: the leader of `term`. signature: the proposer's, checked by the `Proposals` port; it
-    stays with the entry for ever.
+    Attributes:
+        term: The term in which it was proposed.
+        index: Its position in the log.
+        data: Opaque to consensus. For the ledger, an encoded `ledger.blocks.Entry`.
+        proposer: The leader of `term`.
+        signature: The proposer's signature, verified through `Proposals`. It stays with the entry
+            permanently.
     """
 
     term: Number
@@ -74,14 +78,14 @@ class LogEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
 
 
 class Logged(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """An entry and its hash, which also covers the hash of the entry before it."""
+    """An entry and its hash, which chains to the hash of the previous entry."""
 
     entry: LogEntry
     hash: Digest
 
 
 class EntryPoint(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A place in the log, named so that two logs can compare it."""
+    """A log position identified by index, term and hash, so that two logs can be compared."""
 
     index: Number
     term: Number
@@ -89,10 +93,13 @@ class EntryPoint(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """The state that a node must never forget (Raft figure 2): term, vote and commit index.
+    """The state that a node must persist (Raft figure 2): term, vote and commit index.
 
-    The commit index is not needed for safety, but entries at or below it are never removed.
-    consents: to the term, to be shown to others. Old stores may hold invalid ones.
+    The commit index is not needed for safety, but entries at or below it are never truncated.
+
+    Attributes:
+        consents: The consents to `term`, to present to other nodes. Old stores may contain invalid
+            ones.
     """
 
     term: Number = 0
@@ -102,11 +109,13 @@ class HardState(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class Configuration(msgspec.Struct, frozen=True):
-    """The members of the cluster. `incoming` is empty unless a change is joint (Raft §6).
+    """The members of the cluster. Each tuple is sorted and has no duplicates.
 
-    Each tuple is sorted and without repeats, and no learner votes. learners: receive all entries
-    and count for no quorum (thesis §4.2.1). A node that has left the voters gets entries while it
-    is named here. Each driver may name others.
+    Attributes:
+        incoming: The new voter set. Empty except during joint consensus (Raft §6).
+        learners: Non-voting members, which receive entries but count towards no quorum (thesis
+            §4.2.1). A removed voter receives entries while it is listed here. The list may differ
+            between nodes.
     """
 
     voters: tuple[NodeId, ...]
@@ -115,7 +124,7 @@ class Configuration(msgspec.Struct, frozen=True):
 
     @property
     def voting(self) -> tuple[NodeId, ...]:
-        """All nodes with a vote in either set, sorted."""
+        """The voters of both sets, sorted."""
         return tuple(sorted({*self.voters, *self.incoming}))
 
     @property
@@ -124,9 +133,9 @@ class Configuration(msgspec.Struct, frozen=True):
         return tuple(sorted({*self.voters, *self.incoming, *self.learners}))
 
     def may_become(self, after: "Configuration") -> bool:
-        """Return True if `after` is one step from here (Raft §6).
+        """Return True if `after` is a valid next configuration (Raft §6).
 
-        A step enters a joint change, leaves it, or names other learners beside the same voters.
+        A single step enters joint consensus, leaves it, or changes only the learners.
         """
         if (after.voters, after.incoming) == (self.voters, self.incoming):
             return True
@@ -136,9 +145,10 @@ class Configuration(msgspec.Struct, frozen=True):
 
 
 class LogBroken(Exception):
-    """The storage does not give back the log that was written. The node must stop.
+    """The storage does not return the log that was written. The node must stop.
 
-    A node that forgot its promises is a lying node. It may come back only under a new key.
+    A node that has forgotten its votes or acknowledgements is Byzantine. It may rejoin only with a
+    new key.
     """
 
 
@@ -148,27 +158,28 @@ def is_majority(voters: tuple[NodeId, ...], agreeing: Container[NodeId]) -> bool
 
 
 def is_quorum(configuration: Configuration, agreeing: Container[NodeId]) -> bool:
-    """Return True if a majority of each set in force agrees."""
+    """Return True if a majority of each voter set in effect agrees."""
     return is_majority(configuration.voters, agreeing) and (
         not configuration.incoming or is_majority(configuration.incoming, agreeing)
     )
 
 
-def is_lost(configuration: Configuration, refusing: Container[NodeId]) -> bool:
-    """Return True if so many refuse that no quorum can agree any more."""
+def is_quorum_impossible(configuration: Configuration, refusing: Container[NodeId]) -> bool:
+    """Return True if so many voters refuse that a quorum is no longer possible."""
     others = {node for node in configuration.voting if node not in refusing}
     return not is_quorum(configuration, others)
 
 
 def quorum_index(configuration: Configuration, match: Mapping[NodeId, RaftIndex]) -> RaftIndex:
-    """Return the greatest index that a quorum holds durably (Raft §5.3).
+    """Return the highest index that a quorum has stored durably (Raft §5.3).
 
-    match: the last index that each node holds durably.
+    Args:
+        match: The last durable index of each node.
     """
 
-    def of(voters: tuple[NodeId, ...]) -> RaftIndex:
-        held = sorted((match.get(node, RaftIndex(0)) for node in voters), reverse=True)
-        return held[len(held) // 2]
+    def majority_index(voters: tuple[NodeId, ...]) -> RaftIndex:
+        indexes = sorted((match.get(node, RaftIndex(0)) for node in voters), reverse=True)
+        return indexes[len(indexes) // 2]
 
-    index = of(configuration.voters)
-    return min(index, of(configuration.incoming)) if configuration.incoming else index
+    index = majority_index(configuration.voters)
+    return min(index, majority_index(configuration.incoming)) if configuration.incoming else index

@@ -1,27 +1,36 @@
-"""Contracts: the rules that accept or refuse records, and change the state.
+"""Contracts: the deterministic rules that validate records and update the ledger state.
 
-A contract is a function of the state just before a record, the record's header, its document if it
-has one, and the block's time and height. It writes to the state and returns None, or it returns a
-refusal (`contracts.refusals`). It reads no clock, no list and no attached items, so every node and
-every auditor gets the same result.
+A contract is a function of the state just before a record, the record's header, its document (if
+any), and the block's time and height. It either writes to the state and returns None, or returns a
+`Refusal`. It reads no clock, no list and no attached items, so every node and every auditor
+computes the same result. Start reading at `contracts.state_machine`.
 
-    consortium    members: departments, nodes, keys, voters, settings, rules in force
-    governance    proposals and ballots
-    membership    the actions that ballots decide
-    keys          record keys that a department adds and revokes by itself
-    catalog       datasets, their fields, and queries on them
-    offers        publication, change and withdrawal of datasets
-    grants        rights to read data, for a purpose, on a legal basis, until a time
-    limits        limits of a grant: amounts, rate, hours
-    lifecycle     the records that change a grant's status
-    policies      rules by which a provider decides without a person
-    emergencies   emergency grants, started by two people and reviewed afterwards
-    questions     questions between departments, and their answers
-    calendars     working days
-    vocabularies  purposes and legal bases
-    adoption      the calendar and the vocabulary in force
-    exchanges     receipts, acknowledgements, denials, voids, and commitments to content
-    registry      the contract for each kind of record
-    machine       execution of a whole entry: checks, contracts, the block
-    state         keys and values of the state, and the context of one record
+    state_machine      block execution: envelope checks, then each record's contract
+    registry           the contract for each record kind
+    state              state keys, the write overlay, and the context passed to a contract
+    refusals           refusal codes with their meanings and remedies
+
+    consortium         departments, nodes, keys, voters, settings and the rules version
+    governance         proposals and ballots
+    membership         the actions that a governance vote executes
+    keys               record key rotation and recovery, node addresses
+    issuers            trusted OpenID Connect providers
+    shared_documents   publication and adoption of the calendar and the vocabulary
+    calendars          working days
+    vocabularies       purposes and legal bases
+    successor_ledger   disaster recovery on a new ledger
+
+    catalogue          datasets, their fields, and queries on them
+    dataset_lifecycle  publishing, changing and withdrawing datasets
+    grants             permissions to read data, and their validity
+    grant_lifecycle    the records that change a grant's status
+    limits             a grant's quotas, rate limit and hours
+    policies           automatic decisions on grant requests
+    emergencies        break-glass grants
+
+    exchanges          receipts, acknowledgements, denials, voids, and content commitments
+    subjects           subject tags and their keys
+    usage_index        the index from subject tags to receipts, and its recounts
+    inquiries          inquiries between departments, and their replies
+    admin_events       the admin audit log
 """

@@ -1,6 +1,7 @@
-"""Acts at a node that the other departments cannot see, such as a look at people's identifiers.
+"""The admin audit log: records of node-local events that other departments cannot observe.
 
-Each leaves a record. A node shows people's identifiers only once the record is certified.
+Access to personal identifiers is one such event. A node returns the identifiers only after the
+event's record is certified.
 """
 
 from typing import Annotated
@@ -13,22 +14,26 @@ from ledger.codec import Format
 from ledger.types import Identifier
 
 ABOUT_MAX = 8
-"""Limit of the things that an act names. They always fit into a record's header."""
+"""Maximum number of objects that an event references, chosen so that they fit a record header."""
 
 ABOUT_LENGTH_MAX = 100
-"""Limit of the characters of each of them."""
+"""Maximum length of each reference, in characters."""
 
 
 class AdminEvent(Format, frozen=True):
-    """Body of `node.act`. The author is the node's department; the record names who acted, by
-    pseudonym, and when.
+    """Body of `node.admin-event`.
 
-    act: `openings-shown` and `queries-shown` of receipts that the department gave, without and with
-    people's identifiers; `exchanges-shown` that it asked for; `node-changed` for tokens, sources,
-    settings and backups, as the node found them changed; `signed-in` to the pages in the browser.
-    Later versions may add others. about: the id of the grant or exchange, empty for several; or
-    what was changed; or the role in which somebody signed in. reason: why, without personal data;
-    empty if nobody gave one.
+    The author is the node's department. The record header gives the actor's pseudonym and the time.
+
+    Attributes:
+        act: The event type. `openings-shown` and `queries-shown`: the department's own receipts
+            were opened, without or with personal identifiers. `exchanges-shown`: exchanges that it
+            requested were displayed. `node-changed`: the node detected a change of tokens, sources,
+            settings or backups. `signed-in`: a user signed in to the console. Later versions may
+            add types.
+        about: The grant or exchange id (empty if there are several), what was changed, or the role
+            of the user who signed in.
+        reason: The justification, without personal data. Empty if none was given.
     """
 
     act: Identifier
@@ -39,7 +44,7 @@ class AdminEvent(Format, frozen=True):
     reason: Annotated[str, Meta(max_length=500)]
 
 
-def note(context: Context, body: AdminEvent) -> Refusal | None:
-    """Record an act. The ledger itself is the list of them, so the state does not change."""
+def record_event(context: Context, body: AdminEvent) -> Refusal | None:
+    """Accept an admin event. The ledger itself is the log, so the state does not change."""
     del context, body
     return None

@@ -1,6 +1,7 @@
-"""The catalogue: datasets, their fields, the terms on which they are shared, and queries on them.
+"""The catalogue: datasets, their fields and sharing terms, and queries on them.
 
-This module has formats and look-ups. `contracts.dataset_lifecycle` creates and changes datasets.
+This module defines the formats and lookups. `contracts.dataset_lifecycle` has the contracts that
+create and change datasets.
 """
 
 import difflib
@@ -21,79 +22,85 @@ from ledger.records import DOCUMENT_BYTES_MAX
 from ledger.types import Hash, Identifier, Natural
 
 FIELDS_MAX = 256
-"""Limit of the fields of one dataset."""
+"""Maximum number of fields in a dataset."""
 
 CO_APPROVERS_MAX = 8
-"""Limit of the departments that approve grants in addition to the publisher."""
+"""Maximum number of departments that approve grants in addition to the publisher."""
 
 ORIGINS_MAX = 2
-"""Limit of the grants from which one dataset is derived."""
+"""Maximum number of grants that a dataset can be derived from."""
 
 DERIVATIONS_MAX = 2
-"""Limit of the times that data may be shared onward, one derived dataset after another."""
+"""Maximum length of a chain of derived datasets (onward sharing)."""
 
-PEOPLES_USES = "uses-of-data"
-"""Name of the dataset by which a department shows people the uses of their data."""
+ACCESS_LOG_DATASET = "access-log"
+"""Name of the dataset through which a department serves access logs to data subjects."""
 
-ABOUT_PERSONS = ("personal", "sensitive")
-"""Classifications of data about persons.
-
-The dataset's description must name the field that identifies them.
-"""
+PERSONAL_CLASSIFICATIONS = ("personal", "sensitive")
+"""Classifications of personal data. Such a dataset must declare a subject field."""
 
 SUBJECT_TYPES = ("text", "integer")
-"""Types of a field that identifies data subjects: each value is written in one way only.
+"""Allowed types of a subject field.
 
-So everybody has one identifier, and one tag (`contracts.subjects`).
+Values of these types have a single representation, so each data subject has exactly one identifier
+and one tag (`contracts.subjects`).
 """
 
 FieldName = Annotated[str, Meta(pattern=r"\A[a-z][a-z0-9_]{0,62}\Z")]
-"""The name of a field of a dataset."""
+"""The name of a dataset field."""
 
 FieldType = Literal["text", "integer", "decimal", "date", "boolean", "timestamp"]
 Sharing = Literal["open", "conditional", "closed"]
-Carried = Literal["nodes", "elsewhere"]
-Words = Annotated[str, Meta(max_length=2000)]
+Delivery = Literal["nodes", "external"]
+FreeText = Annotated[str, Meta(max_length=2000)]
 
 
 class Field(Format, frozen=True):
-    """One field of a dataset. Decimals and times travel as text.
+    """A field of a dataset. Decimals, dates and timestamps are transmitted as strings.
 
-    name: no other field has it. meaning: in words.
+    Attributes:
+        name: Unique within the dataset.
+        meaning: A human-readable description.
     """
 
     name: FieldName
     type: FieldType
-    meaning: Words
+    meaning: FreeText
 
 
 class Description(Format, frozen=True):
-    """A dataset's description, the document of its record.
+    """A dataset's description, attached to its record as the document.
 
-    subject_field: the field that identifies the person or thing that a row is about, a text or an
-    integer; None if there is none, which is not allowed for data about persons.
+    Attributes:
+        subject_field: The text or integer field that identifies the person or entity that a row is
+            about, or None. Required for personal data.
     """
 
     title: Annotated[str, Meta(min_length=1, max_length=200)]
-    description: Words
+    description: FreeText
     fields: Annotated[tuple[Field, ...], Meta(min_length=1, max_length=FIELDS_MAX)]
     subject_field: FieldName | None
 
 
 class DatasetOffer(Format, frozen=True):
-    """Body of `dataset.publish` and `dataset.change`, with a Description as document.
+    """Body of `dataset.publish` and `dataset.change`, with a Description as the document.
 
     The author is the publisher.
 
-    name: the publisher's only dataset of that name, for ever. classification: how sensitive;
-    `sensitive` is data about persons that deserves more protection, as on health. sharing: `open`
-    to every member on request, `conditional` on the publisher's decision, `closed` to all.
-    authoritative: whether this is the source that others copy. co_approvers: departments that have
-    to approve each grant in addition to the publisher, say a data protection office; sorted, no
-    repeats. derived_from: grants under which the publisher got the data, and which allow onward
-    sharing; sorted, no repeats, never changed. Derived data is shared only while these grants
-    stand. carried: `elsewhere` if the publisher delivers the data by an exchange of its own; its
-    receipts then come in bulk; never changed.
+    Attributes:
+        name: Unique per publisher, and never reused.
+        classification: The sensitivity of the data. `sensitive` is personal data that needs extra
+            protection, such as health data.
+        sharing: `open` to every member on request, `conditional` on the publisher's decision, or
+            `closed` to all.
+        authoritative: Whether this is the system of record that others copy.
+        co_approvers: Departments that must approve each grant in addition to the publisher, such as
+            a data protection office. Sorted and unique.
+        derived_from: The grants under which the publisher obtained the data. They must allow onward
+            sharing, and the derived data is shared only while they are valid. Sorted, unique and
+            immutable.
+        delivery: `nodes` if the nodes deliver the data, or `external` if the publisher uses its own
+            exchange system and submits the receipts in bulk. Immutable.
     """
 
     name: Identifier
@@ -102,7 +109,7 @@ class DatasetOffer(Format, frozen=True):
     authoritative: bool
     co_approvers: Annotated[tuple[Identifier, ...], Meta(max_length=CO_APPROVERS_MAX)] = ()
     derived_from: Annotated[tuple[Hash, ...], Meta(max_length=ORIGINS_MAX)] = ()
-    carried: Carried = "nodes"
+    delivery: Delivery = "nodes"
 
 
 class DatasetWithdraw(Format, frozen=True):
@@ -113,11 +120,15 @@ class DatasetWithdraw(Format, frozen=True):
 
 
 class Dataset(Format, frozen=True):
-    """A dataset in the state.
+    """A dataset as stored in the state.
 
-    title, fields, subject_field: of its description. document: SHA-256 of its description. version:
-    1, then one more with each change. derivations: 0 at a source, one more than at its origins if
-    derived.
+    Attributes:
+        title: Copied from the description.
+        fields: Names and types, copied from the description.
+        subject_field: Copied from the description.
+        document: SHA-256 of the description.
+        version: Starts at 1 and increases with each change.
+        derivations: 0 for original data, otherwise one more than the highest among its origins.
     """
 
     publisher: Identifier
@@ -133,48 +144,48 @@ class Dataset(Format, frozen=True):
 
     @property
     def needs_tags(self) -> bool:
-        """True if receipts have to tag its data subjects: it names some, and nodes carry it."""
-        return self.subject_field is not None and self.offer.carried == "nodes"
+        """Whether receipts need subject tags: it has a subject field and nodes deliver it."""
+        return self.subject_field is not None and self.offer.delivery == "nodes"
 
 
 _DESCRIPTION: Decoder[Description] = Decoder(
     Description, what="dataset description", bytes_max=DOCUMENT_BYTES_MAX
 )
 _DATASET: Decoder[Dataset] = Decoder(
-    Dataset, what="dataset", bytes_max=DOCUMENT_BYTES_MAX, remembered=64
+    Dataset, what="dataset", bytes_max=DOCUMENT_BYTES_MAX, cache_size=64
 )
 
 
 def parse_description(document: bytes) -> Description:
-    """Read a description from its document. Raises Malformed."""
+    """Parse a description document. Raises Malformed if it is invalid."""
     return _DESCRIPTION.decode(document)
 
 
 def parse_dataset(value: bytes) -> Dataset:
-    """Read a dataset from its state value. Raises Malformed."""
+    """Decode a dataset's state value. Raises Malformed if it is invalid."""
     return _DATASET.decode(value)
 
 
-def dataset(view: View, publisher: str, name: str) -> Dataset | None:
-    """Return a dataset, withdrawn or not, or None if it never existed."""
+def get_dataset(view: View, publisher: str, name: str) -> Dataset | None:
+    """Return a dataset, even if it is withdrawn, or None if it was never published."""
     return read(view, dataset_key(publisher, name), _DATASET)
 
 
-# Queries: an app's conditions on a dataset's fields, in JSON.
+# Queries: JSON conditions on a dataset's fields, written by an application.
 #
-# An exchange's receipt has a commitment to its query. So an auditor who is shown the query reads
-# the same conditions as the provider's node did: the same rows, and the same data subjects.
+# A receipt contains a commitment to the query. An auditor who is given the query parses it with the
+# same code as the provider's node, and so arrives at the same rows and the same data subjects.
 
 CONDITIONS_MAX = 16
-"""Limit of the conditions in one query."""
+"""Maximum number of conditions in a query."""
 
 VALUES_MAX = 1_000
-"""Limit of the values in one `in` condition."""
+"""Maximum number of values in an `in` condition."""
 
 DECIMAL_DIGITS_MAX = 1_000
-"""Limit of a decimal's digits on either side of its point.
+"""Maximum number of digits on either side of the decimal point.
 
-Written out, "1e300000000" has 300 MB.
+Without a limit, "1e300000000" would expand to 300 MB.
 """
 
 Operator = Literal["=", "<", "<=", ">", ">=", "in"]
@@ -182,22 +193,23 @@ Value = str | int | bool | None
 
 INTEGER = re.compile("0|-?[1-9][0-9]{0,18}")
 
-PARTS = ("where", "all", "limit", "offset")
-"""The parts of a query."""
+QUERY_KEYS = ("where", "all", "limit", "offset")
+"""The top-level keys allowed in a query."""
 
 OPERATORS: tuple[Operator, ...] = ("=", "<", "<=", ">", ">=", "in")
 
 
 class QueryRefused(Exception):
-    """An error: the query has an unknown field or operator or a wrong type, or matches too much."""
+    """The query has an unknown field or operator or a wrong type, or its result is too large."""
 
     remedy = "Correct or narrow the query."
 
 
 class SourceField(NamedTuple):
-    """A field of a dataset. Decimals, dates and timestamps travel as text.
+    """A dataset field as used in queries. Decimals, dates and timestamps are strings.
 
-    is_subject: whether its values identify the persons that the dataset is about.
+    Attributes:
+        is_subject: Whether the field's values identify data subjects.
     """
 
     name: str
@@ -206,7 +218,11 @@ class SourceField(NamedTuple):
 
 
 class Condition(NamedTuple):
-    """One condition. All conditions of a query must hold. value: a tuple for the operator `in`."""
+    """One condition of a query. Conditions are combined with AND.
+
+    Attributes:
+        value: A tuple if the operator is `in`, otherwise a single value.
+    """
 
     field: SourceField
     operator: Operator
@@ -215,18 +231,20 @@ class Condition(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A selection of rows.
+    """A parsed query that selects rows.
 
-    limit: the most rows to return, None for all. offset: matching rows to skip first, None if the
-    query does not say. everything: True if it asks for rows without conditions ("all"). has_where:
-    True if it has the part "where", even if that is empty. published: all fields of the dataset,
-    none if they are unknown.
+    Attributes:
+        limit: Maximum number of rows to return, or None for all.
+        offset: Number of matching rows to skip, or None if not specified.
+        select_all: Whether the query explicitly requests all rows ("all").
+        has_where: Whether the query has a "where" key, even an empty one.
+        published: All fields of the dataset, or empty if they are unknown.
     """
 
     conditions: tuple[Condition, ...] = ()
     limit: int | None = None
     offset: int | None = None
-    everything: bool = False
+    select_all: bool = False
     has_where: bool = False
     published: tuple[SourceField, ...] = ()
 
@@ -234,10 +252,16 @@ class Query:
 def parse_query(
     text: bytes, filterable: Sequence[SourceField], *, published: Sequence[SourceField] = ()
 ) -> Query:
-    """Read a query: {"where": {field: value or {operator: value}}, "limit", "offset"}.
+    """Parse a query: {"where": {field: value or {operator: value}}, "limit", "offset"}.
 
-    "all": true may stand in place of "where". filterable: fields that conditions may use.
-    published: all fields of the dataset. The query keeps them. Raises QueryRefused.
+    "all": true may be given instead of "where".
+
+    Args:
+        filterable: The fields that conditions may use.
+        published: All fields of the dataset, stored in the result.
+
+    Raises:
+        QueryRefused: The query is invalid.
     """
     try:
         content = json.loads(text.decode())
@@ -246,8 +270,10 @@ def parse_query(
     if not isinstance(content, dict):
         raise QueryRefused("the query is not a JSON object")
     for key in content:
-        if key not in PARTS:
-            raise QueryRefused(f"unknown part {key!r} of the query; known are {', '.join(PARTS)}")
+        if key not in QUERY_KEYS:
+            raise QueryRefused(
+                f"unknown key {key!r} in the query; expected one of {', '.join(QUERY_KEYS)}"
+            )
     limit = content.get("limit")
     if limit is not None and (type(limit) is not int or limit < 1):
         raise QueryRefused("limit is not a positive integer")
@@ -257,38 +283,43 @@ def parse_query(
     where = content.get("where", {})
     if not isinstance(where, dict):
         raise QueryRefused("where is not a JSON object")
-    known = {field.name: field for field in filterable}
+    fields_by_name = {field.name: field for field in filterable}
     conditions: list[Condition] = []
-    for name, wanted in where.items():
-        if name not in known and any(name == field.name for field in published):
+    for name, operand in where.items():
+        if name not in fields_by_name and any(name == field.name for field in published):
             raise QueryRefused(
-                f"the grant does not name the field {name!r}, so no condition may use it; "
-                f"it names {', '.join(known)}"
+                f"the grant does not include the field {name!r}, so no condition may use it; it "
+                f"includes {', '.join(fields_by_name)}"
             )
-        if name not in known:
-            raise QueryRefused(f"unknown field {name!r}{_nearest(name, known)}")
-        tests = wanted if isinstance(wanted, dict) else {"=": wanted}
-        if not tests:
+        if name not in fields_by_name:
+            raise QueryRefused(f"unknown field {name!r}{_suggest_field(name, fields_by_name)}")
+        comparisons = operand if isinstance(operand, dict) else {"=": operand}
+        if not comparisons:
             raise QueryRefused(f"{name}: a condition needs an operator")
-        conditions += [_condition(known[name], *test) for test in tests.items()]
+        conditions += [
+            _parse_condition(fields_by_name[name], *comparison)
+            for comparison in comparisons.items()
+        ]
     if len(conditions) > CONDITIONS_MAX:
         raise QueryRefused(f"{len(conditions)} conditions, at most {CONDITIONS_MAX} allowed")
-    everything = content.get("all", False)
-    if not isinstance(everything, bool):
-        raise QueryRefused("all is neither true nor false")
-    if everything and conditions:
-        raise QueryRefused('"all": true takes no conditions: leave it out, or where')
-    return Query(tuple(conditions), limit, offset, everything, "where" in content, tuple(published))
+    select_all = content.get("all", False)
+    if not isinstance(select_all, bool):
+        raise QueryRefused("all must be true or false")
+    if select_all and conditions:
+        raise QueryRefused(
+            '"all": true cannot be combined with conditions: remove either all or where'
+        )
+    return Query(tuple(conditions), limit, offset, select_all, "where" in content, tuple(published))
 
 
-def _condition(field: SourceField, operator: str, value: object) -> Condition:
+def _parse_condition(field: SourceField, operator: str, value: object) -> Condition:
     if operator not in OPERATORS:
-        raise QueryRefused(f"unknown operator {operator!r}; known are {', '.join(OPERATORS)}")
+        raise QueryRefused(f"unknown operator {operator!r}; expected one of {', '.join(OPERATORS)}")
     if operator == "in":
         if not isinstance(value, list) or not 1 <= len(value) <= VALUES_MAX:
             raise QueryRefused(f"{field.name}: in needs a list of 1 to {VALUES_MAX} values")
-        return Condition(field, "in", tuple(_typed(field, each) for each in value))
-    return Condition(field, cast("Operator", operator), _typed(field, value))
+        return Condition(field, "in", tuple(_parse_value(field, item) for item in value))
+    return Condition(field, cast("Operator", operator), _parse_value(field, value))
 
 
 _EXAMPLES = {
@@ -296,23 +327,25 @@ _EXAMPLES = {
     "date": "2024-01-31",
     "timestamp": "2024-01-31T09:30:00Z",
 }
-"""A value of each type that travels as text."""
+"""An example value for each type that is transmitted as a string."""
 
 
-def _typed(field: SourceField, value: object) -> Value:
-    """Return a query's value in its canonical form. Raises QueryRefused."""
-    right = {"integer": int, "boolean": bool}.get(field.type, str)
-    if type(value) is not right:
-        shown = "null" if value is None else repr(value)
-        raise QueryRefused(f"{field.name} is {field.type}; {shown} is not{_spelled(field, value)}")
+def _parse_value(field: SourceField, value: object) -> Value:
+    """Check the type of a query value and return its canonical form, or raise QueryRefused."""
+    expected_type = {"integer": int, "boolean": bool}.get(field.type, str)
+    if type(value) is not expected_type:
+        literal = "null" if value is None else repr(value)
+        raise QueryRefused(
+            f"{field.name} is {field.type}; {literal} is not{_type_hint(field, value)}"
+        )
     try:
-        return canonical(field, cast("str | int | bool", value))
+        return canonicalize(field, cast("str | int | bool", value))
     except ValueError as error:
         raise QueryRefused(f"{field.name}: {error}") from None
 
 
-def _spelled(field: SourceField, value: object) -> str:
-    """Suggest the right form for a number of the wrong type."""
+def _type_hint(field: SourceField, value: object) -> str:
+    """Suggest how to write a value that has the wrong JSON type."""
     if field.type in ("text", "decimal") and type(value) in (int, float):
         return f': write "{value}"'
     if field.type == "integer" and isinstance(value, str) and INTEGER.fullmatch(value):
@@ -320,12 +353,18 @@ def _spelled(field: SourceField, value: object) -> str:
     return ": write true or false" if field.type == "boolean" else ""
 
 
-def canonical(field: SourceField, value: str | int | bool) -> str | int | bool:
-    """Return the canonical form of a value of this field. Raises ValueError, without the value.
+def canonicalize(field: SourceField, value: str | int | bool) -> str | int | bool:
+    """Return the canonical form of a field value.
 
-    text: NFC, no NUL, no surrogates. integer: 64 bits. decimal: as given, without an exponent, at
-    most DECIMAL_DIGITS_MAX digits on either side of its point. date: YYYY-MM-DD. timestamp: ISO
-    8601 with T, in UTC if it has an offset.
+    - text: NFC, without NUL or surrogates.
+    - integer: signed, 64 bits.
+    - decimal: as given but without an exponent, with at most DECIMAL_DIGITS_MAX digits on either
+      side of the point.
+    - date: YYYY-MM-DD.
+    - timestamp: ISO 8601 with T, converted to UTC if it has an offset.
+
+    Raises:
+        ValueError: The value is invalid. The message never contains the value.
     """
     if isinstance(value, bool):
         return value
@@ -334,22 +373,22 @@ def canonical(field: SourceField, value: str | int | bool) -> str | int | bool:
             raise ValueError("the integer has more than 64 bits")
         return value
     if re.search("[\x00\ud800-\udfff]", value):
-        raise ValueError("the text holds NUL or half a character")
+        raise ValueError("the text contains NUL or a lone surrogate")
     if has_long_marks(value):
-        raise ValueError(f"more than {MARKS_MAX} combining marks follow each other")
+        raise ValueError(f"the text has more than {MARKS_MAX} consecutive combining marks")
     if field.type == "text":
         return unicodedata.normalize("NFC", value)
     try:
         native = to_native(field, value)
     except (ValueError, ArithmeticError):
-        raise ValueError(f"the text is no {field.type} like {_EXAMPLES[field.type]}") from None
+        raise ValueError(f"expected a {field.type} such as {_EXAMPLES[field.type]}") from None
     return f"{native:f}" if isinstance(native, Decimal) else str(native.isoformat())
 
 
 def to_native(field: SourceField, value: str) -> Any:
-    """Convert a decimal, date or timestamp to Python's type.
+    """Convert a decimal, date or timestamp string to the corresponding Python type.
 
-    Raises ValueError or ArithmeticError.
+    Raises ValueError or ArithmeticError if the string is invalid.
     """
     if field.type == "decimal":
         number = Decimal(value.strip())
@@ -361,14 +400,14 @@ def to_native(field: SourceField, value: str) -> Any:
         return number
     if field.type == "date":
         return date.fromisoformat(value)
-    moment = datetime.fromisoformat(value)
-    return moment if moment.tzinfo is None else moment.astimezone(UTC)
+    timestamp = datetime.fromisoformat(value)
+    return timestamp if timestamp.tzinfo is None else timestamp.astimezone(UTC)
 
 
 def named_subjects(query: Query, subject_field: str | None) -> frozenset[str] | None:
-    """Return the identifiers of the data subjects that a query names, or None if it names none.
+    """Return the data subject identifiers that a query specifies, or None if it specifies none.
 
-    All conditions of a query must hold, so the first that names subjects is enough.
+    Conditions are combined with AND, so the first `=` or `in` on the subject field is sufficient.
     """
     for condition in query.conditions:
         if condition.field.name == subject_field:
@@ -379,6 +418,6 @@ def named_subjects(query: Query, subject_field: str | None) -> frozenset[str] | 
     return None
 
 
-def _nearest(name: str, known: Iterable[str]) -> str:
-    near = difflib.get_close_matches(name, list(known), n=1)
-    return f"; did you mean {near[0]}?" if near else f"; known are: {', '.join(known)}"
+def _suggest_field(name: str, names: Iterable[str]) -> str:
+    matches = difflib.get_close_matches(name, list(names), n=1)
+    return f"; did you mean {matches[0]}?" if matches else f"; expected one of: {', '.join(names)}"

@@ -1,18 +1,18 @@
-"""The consortium: its departments, nodes, record keys, voters, settings and the rules in force.
+"""The consortium's state: departments, nodes, record keys, voters, settings and rules version.
 
-A key is valid for a record if the state just before the record says so. The time that the record
-claims is no evidence. Genesis creates this state. Proposals (`contracts.governance`) and a
-department's own keys (`contracts.keys`) change it. This module reads it.
+A key is valid for a record if it is active in the state just before that record. The record's own
+timestamp is not trusted for this. Genesis creates the state, and proposals (`contracts.governance`)
+and key management records (`contracts.keys`) change it. This module reads it.
 
-Voters change in three steps:
+Voters change by Raft joint consensus, in three steps:
 
-1. A decision sets the *target*.
-2. The leader proposes a step into the joint configuration. It has an effect only if its sets are
-   those in force and the target. From then on both sets have to agree.
-3. A second step leaves the joint configuration for the target.
+1. A governance vote sets the *target* voters.
+2. The leader proposes entering the joint configuration. This takes effect only if its two sets are
+   the current voters and the target. From then on, both sets must agree.
+3. A second configuration change leaves the joint configuration, and the target becomes current.
 
-Another decision may replace the target until step 2 is executed, and not while the voters are
-joint.
+Another vote may replace the target until step 2 is executed, but not during the joint
+configuration.
 """
 
 from dataclasses import dataclass
@@ -22,8 +22,8 @@ from msgspec import Meta
 
 from contracts.refusals import Refusal
 from contracts.state import (
+    ACTIVE_DEPARTMENTS,
     DEPARTING_NODES,
-    DEPARTMENTS_IN_FORCE,
     NEXT_RULES,
     NODES,
     TARGET_VOTERS,
@@ -41,42 +41,44 @@ from ledger.blocks import ConfigChange, VoterSets
 from ledger.checkpoints import signatures_needed
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import BadKey, LaterVersion, LedgerError, Malformed
-from ledger.genesis import LYING_VOTERS, Genesis, NodeDescription
+from ledger.genesis import BYZANTINE_VOTERS, Genesis, NodeDescription
 from ledger.signatures import check_public_key
 from ledger.types import Identifier, Natural, NodeId, PublicKey
 
-RULES_KNOWN = 1
-"""The newest rules that this version knows. It knows all earlier ones too."""
+RULES_SUPPORTED = 1
+"""The latest rules version that this software supports. It also supports all earlier ones."""
 
 DEPARTMENTS_MAX = 1_024
-"""Limit of the departments in force."""
+"""Maximum number of active departments."""
 
 NODES_MAX = 64
-"""Limit of the nodes of all departments together, voters and learners."""
+"""Maximum number of nodes in the consortium, counting voters and learners."""
 
 DEPARTING_MAX = 64
-"""Limit of the retired nodes that are remembered. The oldest is forgotten first."""
+"""Maximum length of the list of retired nodes. The oldest entry is dropped first."""
 
 DEPARTMENT_NODES_MAX = 8
-"""Limit of one department's nodes."""
+"""Maximum number of nodes per department."""
 
 DEPARTMENT_KEYS_MAX = 32
-"""Limit of one department's record keys in force."""
+"""Maximum number of active record keys per department."""
 
 
 @dataclass(frozen=True, slots=True)
 class SettingRule:
-    """A setting's default and its bounds, both inclusive.
+    """The definition of a consortium setting: its default and its inclusive bounds.
 
-    The state at genesis follows from the defaults, so none of these numbers ever changes.
+    The genesis state is derived from the defaults, so these numbers must never change.
 
-    is_fixed: True if only genesis sets it, and no ballots change it. since: the rules that brought
-    it. The state has it from then on, at first with its default.
+    Attributes:
+        is_fixed: Whether only genesis can set it, so that a governance vote cannot.
+        since: The rules version that introduced it. When that version takes effect, the setting is
+            added to the state with its default.
     """
 
     default: int
-    least: int
-    greatest: int
+    minimum: int
+    maximum: int
     meaning: str
     is_fixed: bool = False
     since: int = 1
@@ -86,85 +88,94 @@ _DAY_MS = 86_400_000
 
 SETTINGS: dict[str, SettingRule] = {
     "accept-days-closed": SettingRule(
-        5, 0, 250, "working days to take a request for closed data into review"
+        5, 0, 250, "working days allowed to start reviewing a request for closed data"
     ),
     "accept-days-conditional": SettingRule(
-        3, 0, 250, "working days to take a request for conditional data into review"
+        3, 0, 250, "working days allowed to start reviewing a request for conditional data"
     ),
     "accept-days-open": SettingRule(
-        1, 0, 250, "working days to take a request for open data into review"
+        1, 0, 250, "working days allowed to start reviewing a request for open data"
     ),
     "decide-days-closed": SettingRule(
-        20, 0, 250, "working days to decide a request for closed data"
+        20, 0, 250, "working days allowed to decide a request for closed data"
     ),
     "decide-days-conditional": SettingRule(
-        10, 0, 250, "working days to decide a request for conditional data"
+        10, 0, 250, "working days allowed to decide a request for conditional data"
     ),
-    "decide-days-open": SettingRule(1, 0, 250, "working days to decide a request for open data"),
+    "decide-days-open": SettingRule(
+        1, 0, 250, "working days allowed to decide a request for open data"
+    ),
     "deferral-max-ms": SettingRule(
         366 * _DAY_MS,
         0,
         10 * 366 * _DAY_MS,
-        "how long persons may not see exchanges under a deferred grant; 0 allows no deferral",
+        "maximum time that exchanges under a deferred grant are hidden from data subjects; 0 "
+        "disables deferral",
     ),
-    "department-ballots-percent": SettingRule(
+    "department-threshold-percent": SettingRule(
         66,
         50,
         99,
-        "share of the departments in force, in percent, beyond which departments are changed",
+        "percentage of active departments that approvals must exceed to change the membership",
     ),
     "emergency-confirm-ms": SettingRule(
-        3_600_000, 60_000, 86_400_000, "how long a declared emergency may wait for its confirmation"
+        3_600_000, 60_000, 86_400_000, "time allowed to confirm a declared emergency"
     ),
     "emergency-exchanges-max": SettingRule(
-        1_000, 1, 1_000_000, "exchanges that an emergency grant may allow"
+        1_000, 1, 1_000_000, "maximum number of exchanges under an emergency grant"
     ),
-    "emergency-fields-max": SettingRule(8, 1, 256, "fields that an emergency grant may name"),
+    "emergency-fields-max": SettingRule(
+        8, 1, 256, "maximum number of fields in an emergency grant"
+    ),
     "emergency-review-ms": SettingRule(
         86_400_000,
         60_000,
         2_678_400_000,
-        "how long after its confirmation an emergency is reviewed",
+        "time allowed to review an emergency after its confirmation",
     ),
     "emergency-validity-max-ms": SettingRule(
-        259_200_000, 60_000, 2_678_400_000, "the longest validity of an emergency grant"
+        259_200_000, 60_000, 2_678_400_000, "maximum validity period of an emergency grant"
     ),
     "grant-validity-max-ms": SettingRule(
-        5 * 366 * _DAY_MS, 1_000, 100 * 366 * _DAY_MS, "the longest validity of a grant"
+        5 * 366 * _DAY_MS, 1_000, 100 * 366 * _DAY_MS, "maximum validity period of a grant"
     ),
-    "index-every-ms": SettingRule(
+    "index-interval-ms": SettingRule(
         _DAY_MS,
         1_000,
         31 * _DAY_MS,
-        "how often providers publish the index of the uses of data about persons",
+        "interval at which providers publish the usage index of personal data",
     ),
-    "key-ballots-percent": SettingRule(
-        50, 50, 99, "share of the departments in force, in percent, beyond which a key is revoked"
+    "key-threshold-percent": SettingRule(
+        50,
+        50,
+        99,
+        "percentage of active departments that approvals must exceed to revoke a key or change "
+        "an issuer",
     ),
-    LYING_VOTERS: SettingRule(
+    BYZANTINE_VOTERS: SettingRule(
         0,
         0,
         NODES_MAX // 3,
-        "voters that may lie without two certificates for one height; fixed by genesis",
+        "number of Byzantine voters tolerated without conflicting certificates; fixed by genesis",
         is_fixed=True,
     ),
-    "node-ballots-percent": SettingRule(
+    "node-threshold-percent": SettingRule(
         66,
         50,
         99,
-        "share of the departments in force, in percent, beyond which nodes and voters are changed",
+        "percentage of active departments that approvals must exceed to change nodes or voters",
     ),
     "proposal-validity-ms": SettingRule(
-        30 * _DAY_MS, 3_600_000, 366 * _DAY_MS, "how long a proposal takes ballots"
+        30 * _DAY_MS, 3_600_000, 366 * _DAY_MS, "how long a proposal accepts ballots"
     ),
     "record-skew-ms": SettingRule(
-        5_000, 0, 600_000, "how far ahead of a block's time a record may be created"
+        5_000, 0, 600_000, "how far a record's creation time may be ahead of the block time"
     ),
     "record-window-ms": SettingRule(
-        _DAY_MS, 60_000, _DAY_MS, "the longest window in which a record may be accepted"
+        _DAY_MS, 60_000, _DAY_MS, "maximum validity window of a record"
     ),
     "records-per-block": SettingRule(
-        5_000, 1, 10_000, "records that one department may have in one block"
+        5_000, 1, 10_000, "maximum number of records per department in one block"
     ),
     "release-window-ms": SettingRule(
         10_000, 100, 600_000, "how long after submitting a receipt a provider may release the data"
@@ -172,34 +183,36 @@ SETTINGS: dict[str, SettingRule] = {
     "rules": SettingRule(
         1,
         1,
-        RULES_KNOWN,
-        "the contracts in force; ballots raise it by one (`raise-rules`)",
+        RULES_SUPPORTED,
+        "the current rules version; a governance vote increments it (`upgrade-rules`)",
         is_fixed=True,
     ),
     "rules-notice-ms": SettingRule(
         14 * _DAY_MS,
         0,
         366 * _DAY_MS,
-        "how long after their decision the next rules come into force at the earliest",
+        "minimum time between the vote for a new rules version and its activation",
     ),
-    "setting-ballots-percent": SettingRule(
+    "setting-threshold-percent": SettingRule(
         66,
         50,
         99,
-        "share of the departments in force, in percent, beyond which a setting is changed",
+        "percentage of active departments that approvals must exceed to change a setting",
     ),
-    "voters-max": SettingRule(7, 1, NODES_MAX, "the most voters that may be decided"),
-    "voters-min": SettingRule(3, 1, NODES_MAX, "the fewest voters that may be decided"),
+    "voters-max": SettingRule(7, 1, NODES_MAX, "maximum number of target voters"),
+    "voters-min": SettingRule(3, 1, NODES_MAX, "minimum number of target voters"),
 }
-"""All settings. Genesis may give other values than these defaults."""
+"""All consortium settings. Genesis may override the defaults."""
 
 DepartmentStatus = Literal["active", "suspended", "retired"]
 
 
 class Host(Format, frozen=True):
-    """The department whose nodes serve a member that needs no node of its own.
+    """The department whose nodes serve a hosted department, which needs no node of its own.
 
-    key: the record key in the host's hands. It decides nothing (`contracts.registry`).
+    Attributes:
+        key: The hosted department's record key that the host holds. It cannot sign governance or
+            key management records (`contracts.registry`).
     """
 
     department: Identifier
@@ -207,11 +220,14 @@ class Host(Format, frozen=True):
 
 
 class Member(Format, frozen=True):
-    """A department in the state.
+    """A department as stored in the state.
 
-    status: since changed_height; a retired department never comes back.
-    nodes, record_keys: those in force, in the order in which they came. recovery_key: the one
-    enrolled last, None if there was none. host: None if its own nodes serve it.
+    Attributes:
+        status: Effective since `changed_height`. Retirement is permanent.
+        nodes: The active nodes, in order of enrolment.
+        record_keys: The active record keys, in order of enrolment.
+        recovery_key: The most recently enrolled recovery key, or None.
+        host: None if the department is served by its own nodes.
     """
 
     title: Annotated[str, Meta(max_length=200)]
@@ -224,9 +240,10 @@ class Member(Format, frozen=True):
 
 
 class KeyState(Format, frozen=True):
-    """A record key in the state; it stays when it is revoked.
+    """A record key as stored in the state. The entry remains after revocation.
 
-    revoked_height: None while it is in force.
+    Attributes:
+        revoked_height: None while the key is active.
     """
 
     department: Identifier
@@ -236,10 +253,12 @@ class KeyState(Format, frozen=True):
 
 
 class NodeState(Format, frozen=True):
-    """A node in the state; it stays when it is retired.
+    """A node as stored in the state. The entry remains after retirement.
 
-    retired_height: where that was decided, None while it is in force. A retired voter votes until
-    the block that leaves the joint configuration.
+    Attributes:
+        retired_height: The height at which retirement was decided, or None while the node is
+            active. A retired voter keeps voting until the block that leaves the joint
+            configuration.
     """
 
     department: Identifier
@@ -248,20 +267,20 @@ class NodeState(Format, frozen=True):
     retired_height: Natural | None = None
 
 
-STATE_VALUES_REMEMBERED = 512
-"""Limit of the decoded state values of one kind that are kept. Every record reads a few."""
+STATE_CACHE_SIZE = 512
+"""Size of each decoder's cache of state values. Every record reads a few of these values."""
 
 _MEMBER: Decoder[Member] = Decoder(
-    Member, what="member", bytes_max=4096, remembered=STATE_VALUES_REMEMBERED
+    Member, what="member", bytes_max=4096, cache_size=STATE_CACHE_SIZE
 )
 _KEY: Decoder[KeyState] = Decoder(
-    KeyState, what="key state", bytes_max=2048, remembered=STATE_VALUES_REMEMBERED
+    KeyState, what="key state", bytes_max=2048, cache_size=STATE_CACHE_SIZE
 )
 _NODE: Decoder[NodeState] = Decoder(
-    NodeState, what="node state", bytes_max=2048, remembered=STATE_VALUES_REMEMBERED
+    NodeState, what="node state", bytes_max=2048, cache_size=STATE_CACHE_SIZE
 )
 _NAMES: Decoder[tuple[Identifier, ...]] = Decoder(
-    tuple[Identifier, ...], what="departments in force", bytes_max=128 * 1024
+    tuple[Identifier, ...], what="active departments", bytes_max=128 * 1024
 )
 _NODE_IDS: Decoder[tuple[NodeId, ...]] = Decoder(
     tuple[NodeId, ...], what="node ids", bytes_max=64 * 1024
@@ -269,9 +288,13 @@ _NODE_IDS: Decoder[tuple[NodeId, ...]] = Decoder(
 
 
 def check_genesis(genesis: Genesis) -> None:
-    """Check that keys follow the signature rule, settings their bounds and nodes their limit.
+    """Validate the public keys, the settings and the number of nodes in a genesis.
 
-    Raises BadKey or Malformed. `GenesisFile.check` checks the founders' signatures.
+    The founders' signatures are verified separately, by `GenesisFile.check`.
+
+    Raises:
+        BadKey: A public key is invalid.
+        Malformed: A setting is unknown or out of bounds, or there are too many nodes.
     """
     for department in genesis.departments:
         for key in department.keys():
@@ -283,26 +306,27 @@ def check_genesis(genesis: Genesis) -> None:
     if count > NODES_MAX:
         raise Malformed("genesis", f"{count} nodes, at most {NODES_MAX} are allowed")
     values = _genesis_values(genesis)
-    if values["rules"] > RULES_KNOWN:
+    if values["rules"] > RULES_SUPPORTED:
         raise LaterVersion("genesis", "rules", values["rules"])
-    carried = genesis.continues is not None  # the rules go on with the state
-    settings = settings_under(RULES_KNOWN if carried else max(1, values["rules"]))
+    is_successor = genesis.continues is not None  # inherits the rules version with the state
+    settings = settings_for_rules(RULES_SUPPORTED if is_successor else max(1, values["rules"]))
     for setting in genesis.settings:
         rule = settings.get(setting.name)
         if rule is None:
-            known = ", ".join(settings)
-            raise Malformed("genesis", f"unknown setting {setting.name}; the settings are {known}")
-        if not rule.least <= setting.value <= rule.greatest:
+            names = ", ".join(settings)
+            raise Malformed("genesis", f"unknown setting {setting.name}; the settings are {names}")
+        if not rule.minimum <= setting.value <= rule.maximum:
             raise Malformed(
                 "genesis",
-                f"{setting.name} = {setting.value} is not within {rule.least} … {rule.greatest}",
+                f"{setting.name} = {setting.value} is not within {rule.minimum} … {rule.maximum}",
             )
     if values["voters-min"] > values["voters-max"]:
-        raise Malformed("genesis", "voters-min is more than voters-max")
-    if values[LYING_VOTERS] >= len(genesis.voters):
+        raise Malformed("genesis", "voters-min is greater than voters-max")
+    if values[BYZANTINE_VOTERS] >= len(genesis.voters):
         raise Malformed(
             "genesis",
-            f"{LYING_VOTERS} = {values[LYING_VOTERS]} needs more than {len(genesis.voters)} voters",
+            f"{BYZANTINE_VOTERS} = {values[BYZANTINE_VOTERS]} needs more than "
+            f"{len(genesis.voters)} voters",
         )
 
 
@@ -316,8 +340,8 @@ def genesis_state(genesis: Genesis) -> dict[bytes, bytes]:
         name = department.department
         nodes = tuple(node.node_id for node in department.nodes)
         keys = tuple(entry.key for entry in department.record_keys)
-        known = Member(department.title, "active", nodes, keys, 0, department.recovery_key)
-        state[department_key(name)] = encode(known)
+        founder = Member(department.title, "active", nodes, keys, 0, department.recovery_key)
+        state[department_key(name)] = encode(founder)
         for record_key in department.record_keys:
             state[record_key_key(record_key.key)] = encode(KeyState(name, record_key.holder, 0))
         for node in department.nodes:
@@ -325,7 +349,7 @@ def genesis_state(genesis: Genesis) -> dict[bytes, bytes]:
         for key in department.keys():
             state[enrolled_key(key)] = name.encode("ascii")
         node_ids += nodes
-    state[DEPARTMENTS_IN_FORCE] = encode(tuple(entry.department for entry in genesis.departments))
+    state[ACTIVE_DEPARTMENTS] = encode(tuple(entry.department for entry in genesis.departments))
     state[NODES] = encode(tuple(sorted(node_ids)))
     state[DEPARTING_NODES] = encode(())
     state[TARGET_VOTERS] = encode(genesis.voters)
@@ -338,154 +362,160 @@ def genesis_voters(genesis: Genesis) -> VoterSets:
 
 
 def department_of_key(view: View, key: PublicKey) -> str | None:
-    """Return the department of a record key that is in force, or None."""
-    known = record_key(view, key)
-    return None if known is None or known.revoked_height is not None else known.department
+    """Return the department that owns an active record key, or None."""
+    key_state = get_record_key(view, key)
+    return (
+        None if key_state is None or key_state.revoked_height is not None else key_state.department
+    )
 
 
-def record_key(view: View, key: PublicKey) -> KeyState | None:
-    """Return a record key, revoked or not, or None if it was never enrolled."""
+def get_record_key(view: View, key: PublicKey) -> KeyState | None:
+    """Return a record key's state, even if it is revoked, or None if it was never enrolled."""
     return read(view, record_key_key(key), _KEY)
 
 
 def parse_member(value: bytes) -> Member:
-    """Read a department from its state value. Raises Malformed."""
+    """Decode a department's state value. Raises Malformed if it is invalid."""
     return _MEMBER.decode(value)
 
 
-def member(view: View, department: str) -> Member | None:
-    """Return a department of any status, or None if it never was a member."""
+def get_member(view: View, department: str) -> Member | None:
+    """Return a department of any status, or None if it was never a member."""
     return read(view, department_key(department), _MEMBER)
 
 
-def out_of_force(view: View, department: str) -> Refusal | None:
-    """Explain why a department may not provide or receive data. Returns None if it may."""
-    known = member(view, department)
-    if known is None:
+def check_department_active(view: View, department: str) -> Refusal | None:
+    """Return a refusal unless the department is active, and so may provide and receive data."""
+    member = get_member(view, department)
+    if member is None:
         return Refusal("unknown-department", department)
-    if known.status != "active":
-        code = f"department-{known.status}"
-        return Refusal(code, f"{department} since height {known.changed_height}")
+    if member.status != "active":
+        code = f"department-{member.status}"
+        return Refusal(code, f"{department} since height {member.changed_height}")
     return None
 
 
-def serving(view: View, department: str) -> str:
-    """Return the department whose nodes serve a department: its host, or itself.
+def get_serving_department(view: View, department: str) -> str:
+    """Return the department whose nodes serve `department`: its host, or itself.
 
-    A retired host serves nobody.
+    A retired host is ignored.
     """
-    known = member(view, department)
-    if known is None or known.host is None:
+    member = get_member(view, department)
+    if member is None or member.host is None:
         return department
-    host = member(view, known.host.department)
-    return department if host is None or host.status == "retired" else known.host.department
+    host = get_member(view, member.host.department)
+    return department if host is None or host.status == "retired" else member.host.department
 
 
-def speaks_for(view: View, node_id: NodeId, department: str) -> bool:
-    """Return True if a node may ask in a department's name: it is in force, and the department's or
-    that of its host, which is active.
+def may_act_for(view: View, node_id: NodeId, department: str) -> bool:
+    """Return True if a node may send requests on behalf of a department.
 
-    Both may while the department moves to a node of its own.
+    The node must be active and belong either to the department or to its active host. Both qualify
+    while a hosted department migrates to its own node.
     """
-    known = node(view, node_id)
-    if known is None or known.retired_height is not None:
+    node_state = get_node(view, node_id)
+    if node_state is None or node_state.retired_height is not None:
         return False
-    if known.department == department:
+    if node_state.department == department:
         return True
-    is_host = known.department == serving(view, department)
-    return is_host and out_of_force(view, known.department) is None
+    is_host = node_state.department == get_serving_department(view, department)
+    return is_host and check_department_active(view, node_state.department) is None
 
 
-def share_a_signer(view: View, one: str, other: str) -> bool:
-    """Return True if one department can sign for both: they are the same, or have a host in common,
-    or one hosts the other."""
-    return not {one, serving(view, one)}.isdisjoint((other, serving(view, other)))
+def have_common_signer(view: View, first: str, second: str) -> bool:
+    """Return True if a single department can sign for both departments.
+
+    That is the case if they are identical, if they have the same host, or if one hosts the other.
+    """
+    return not {first, get_serving_department(view, first)}.isdisjoint(
+        (second, get_serving_department(view, second))
+    )
 
 
 def parse_node(value: bytes) -> NodeState:
-    """Read a node from its state value. Raises Malformed."""
+    """Decode a node's state value. Raises Malformed if it is invalid."""
     return _NODE.decode(value)
 
 
-def node(view: View, node_id: NodeId) -> NodeState | None:
-    """Return a node, retired or not, or None if it was never enrolled."""
+def get_node(view: View, node_id: NodeId) -> NodeState | None:
+    """Return a node's state, even if it is retired, or None if it was never enrolled."""
     value = view.get(node_key(node_id))
     return None if value is None else _NODE.decode(value)
 
 
-def settings_under(rules: int) -> dict[str, SettingRule]:
-    """Return the settings that a ledger has under these rules, by name."""
+def settings_for_rules(rules: int) -> dict[str, SettingRule]:
+    """Return the settings that exist in a rules version, by name."""
     return {name: rule for name, rule in SETTINGS.items() if rule.since <= rules}
 
 
-def setting(view: View, name: str) -> int:
+def get_setting(view: View, name: str) -> int:
     """Return a setting's value."""
     value = view.get(setting_key(name))
     assert value is not None, f"genesis sets {name}"
     return int.from_bytes(value, "big")
 
 
-def departments_in_force(view: View) -> tuple[str, ...]:
-    """Return the departments that may decide, sorted: neither suspended nor retired."""
-    value = view.get(DEPARTMENTS_IN_FORCE)
+def get_active_departments(view: View) -> tuple[str, ...]:
+    """Return the names of the departments that are neither suspended nor retired, sorted."""
+    value = view.get(ACTIVE_DEPARTMENTS)
     assert value is not None, "genesis sets the departments"
     return _NAMES.decode(value)
 
 
-def nodes(view: View) -> tuple[NodeId, ...]:
-    """Return every node that is not retired, sorted."""
-    return _node_ids(view, NODES)
+def get_active_nodes(view: View) -> tuple[NodeId, ...]:
+    """Return the ids of all nodes that are not retired, sorted."""
+    return _read_node_ids(view, NODES)
 
 
-def departing_nodes(view: View) -> tuple[NodeId, ...]:
-    """Return the retired nodes, the latest last, at most DEPARTING_MAX.
+def get_departing_nodes(view: View) -> tuple[NodeId, ...]:
+    """Return the last DEPARTING_MAX retired nodes, oldest first.
 
-    They may still be voters. Others serve them until the block that removes them from the voters is
-    certified.
+    They may still be voters. Peers keep serving them until the block that removes them from the
+    voters is certified.
     """
-    return _node_ids(view, DEPARTING_NODES)
+    return _read_node_ids(view, DEPARTING_NODES)
 
 
-def members(view: View) -> tuple[NodeId, ...]:
-    """Return every node that may connect, sorted: those in force and those departing."""
-    return tuple(sorted({*nodes(view), *departing_nodes(view)}))
+def get_member_nodes(view: View) -> tuple[NodeId, ...]:
+    """Return the ids of all nodes that may connect (active and departing), sorted."""
+    return tuple(sorted({*get_active_nodes(view), *get_departing_nodes(view)}))
 
 
-def target_voters(view: View) -> tuple[NodeId, ...]:
-    """Return the voters that were decided, sorted.
+def get_target_voters(view: View) -> tuple[NodeId, ...]:
+    """Return the voters chosen by governance vote, sorted.
 
-    They are in force once the steps have executed.
+    They become the current voters once both configuration changes have been executed.
     """
-    return _node_ids(view, TARGET_VOTERS)
+    return _read_node_ids(view, TARGET_VOTERS)
 
 
-def next_step(view: View, voters: VoterSets) -> ConfigChange | None:
-    """Return the configuration step that is due after a block, or None.
+def next_config_change(view: View, voters: VoterSets) -> ConfigChange | None:
+    """Return the configuration change that is due after a block, or None.
 
-    view, voters: as of that block. The replica decides when to propose the step.
+    `view` and `voters` are as of that block. The replica decides when to propose the change.
     """
     if voters.incoming:
         return ConfigChange("leave-joint", voters.incoming, ())
-    target = target_voters(view)
+    target = get_target_voters(view)
     if target == voters.voters:
         return None
     return ConfigChange("enter-joint", voters.voters, target)
 
 
 def voters_after(view: View, voters: VoterSets, step: ConfigChange | None) -> VoterSets:
-    """Return the voters in force once an entry's step is executed.
+    """Return the voters after executing an entry's configuration change.
 
-    view, voters: as of the block before. A step that is not due changes nothing.
+    `view` and `voters` are as of the previous block. A change that is not due has no effect.
     """
-    if step is None or step != next_step(view, voters):
+    if step is None or step != next_config_change(view, voters):
         return voters
     return VoterSets(step.voters, step.incoming)
 
 
-def step_between(before: VoterSets, after: VoterSets) -> ConfigChange | None:
-    """Return the step that changes the voters from `before` to `after`, or None if they are equal.
+def config_change_between(before: VoterSets, after: VoterSets) -> ConfigChange | None:
+    """Return the configuration change from `before` to `after`, or None if they are equal.
 
-    `voters_after` tells whether that step was due.
+    Use `voters_after` to check whether that change was due.
     """
     if before == after:
         return None
@@ -494,40 +524,47 @@ def step_between(before: VoterSets, after: VoterSets) -> ConfigChange | None:
     )
 
 
-# The number of the rules in force, and how it rises while the ledger runs.
+# The rules version, and how it is upgraded on a running ledger.
 #
-# A later version of this software may bring new kinds of records, or judge known ones otherwise.
-# All nodes have to change at the same block. So the ledger has a number, `rules`:
+# A later release may add record kinds or validate existing ones differently. All nodes must switch
+# at the same block, so the ledger has a version number, the setting `rules`:
 #
-# 1. Each node whose software knows later rules says so on the ledger (`node.supports`).
-# 2. Ballots decide the next number (`contracts.membership.RaiseRules`).
-# 3. That number is in force from the first block at which the notice period has passed and enough
-#    voters for a certificate know it. So one node that is down, or one department that is
-#    unwilling, cannot delay it. Until then, ballots can call it off.
+# 1. Each node whose software supports a later version announces that on the ledger
+#    (`node.supports`).
+# 2. A governance vote schedules the next version (`contracts.membership.UpgradeRules`).
+# 3. The version takes effect in the first block at which the notice period has passed and enough
+#    voters for a certificate support it. A single offline node or unwilling department therefore
+#    cannot delay it. Until then, another vote can cancel the upgrade.
 #
-# A node that does not know the number stops before that block, and has to be updated. Every
-# contract says since which number it is in force (`contracts.registry`). So do settings, and later
-# parts of formats (`ledger.codec.Format`).
+# A node that does not support the version stops before that block and must be updated. Every
+# contract declares the version that introduced it (`contracts.registry`), as do settings and fields
+# added to formats (`ledger.codec.Format`).
 
 
-class RulesUnknown(LedgerError):
-    """The ledger's rules are newer than this software.
+class UnsupportedRules(LedgerError):
+    """The ledger requires a rules version that this software does not support.
 
-    rules: the number in force from the next block on.
+    Attributes:
+        rules: The version that applies from the next block on.
     """
 
     remedy = "Install a newer version of Concordat."
 
-    def __init__(self, rules: int, *, known: int) -> None:
-        super().__init__("rules", f"{rules} are in force from here on, this version knows {known}")
+    def __init__(self, rules: int, *, supported: int) -> None:
+        super().__init__(
+            "rules",
+            f"the ledger now requires version {rules}, but this software supports only up to "
+            f"{supported}",
+        )
         self.rules = rules
 
 
 class NextRules(Format, frozen=True):
-    """The rules that ballots decided last. They wait until `number` is in force.
+    """The most recently scheduled rules upgrade, pending until version `number` takes effect.
 
-    number: the one in force if ballots called off the next. decided_ms: time of the block that
-    decided this.
+    Attributes:
+        number: The scheduled version, or the current one if the upgrade was cancelled.
+        decided_ms: Time of the block in which the vote was decided.
     """
 
     number: Natural
@@ -540,82 +577,100 @@ _NEXT: Decoder[NextRules] = Decoder(NextRules, what="next rules", bytes_max=64)
 class NodeSupports(Format, frozen=True):
     """Body of `node.supports`. The author is the node's department.
 
-    rules: the newest rules that the node's software knows.
+    Attributes:
+        rules: The latest rules version that the node's software supports.
     """
 
     node_id: NodeId
     rules: Natural
 
 
-def next_rules(view: View) -> NextRules | None:
-    """Return the rules that are decided and not yet in force, or None."""
-    decided = read(view, NEXT_RULES, _NEXT)
-    return None if decided is None or decided.number <= setting(view, "rules") else decided
+def get_next_rules(view: View) -> NextRules | None:
+    """Return the pending rules upgrade, or None."""
+    scheduled = read(view, NEXT_RULES, _NEXT)
+    return (
+        None if scheduled is None or scheduled.number <= get_setting(view, "rules") else scheduled
+    )
 
 
-def supported_rules(view: View, node_id: NodeId) -> int:
-    """Return the newest rules that a node knows, as it said on the ledger. The least is 1."""
+def get_supported_rules(view: View, node_id: NodeId) -> int:
+    """Return the latest rules version that a node has announced support for, by default 1."""
     value = view.get(supports_key(node_id))
     return 1 if value is None else int.from_bytes(value, "big")
 
 
 def rules_at(view: View, voters: VoterSets, *, time_ms: int) -> int:
-    """Return the rules in force in the next block.
+    """Return the rules version that applies to the next block.
 
-    view: as of the block before. voters: after the block's step. time_ms: of the block.
+    Args:
+        view: The state after the previous block.
+        voters: The voters after the new block's configuration change.
+        time_ms: The new block's time.
     """
-    decided = next_rules(view)
-    if decided is None or time_ms < decided.decided_ms + setting(view, "rules-notice-ms"):
-        return setting(view, "rules")
-    lying_voters = setting(view, LYING_VOTERS)
+    scheduled = get_next_rules(view)
+    if scheduled is None or time_ms < scheduled.decided_ms + get_setting(view, "rules-notice-ms"):
+        return get_setting(view, "rules")
+    byzantine_voters = get_setting(view, BYZANTINE_VOTERS)
     for group in voters.sets():
-        able = sum(supported_rules(view, voter) >= decided.number for voter in group)
-        if able < signatures_needed(len(group), lying_voters=lying_voters):
-            return setting(view, "rules")
-    return decided.number
+        supporters = sum(get_supported_rules(view, voter) >= scheduled.number for voter in group)
+        if supporters < signatures_needed(len(group), byzantine_voters=byzantine_voters):
+            return get_setting(view, "rules")
+    return scheduled.number
 
 
-def supports(context: Context, body: NodeSupports) -> Refusal | None:
-    """Record which rules a node knows."""
-    known = node(context.state, body.node_id)
-    if known is None or known.retired_height is not None or known.department != context.department:
+def announce_support(context: Context, body: NodeSupports) -> Refusal | None:
+    """Record which rules version a node supports."""
+    node_state = get_node(context.state, body.node_id)
+    if (
+        node_state is None
+        or node_state.retired_height is not None
+        or node_state.department != context.department
+    ):
         return Refusal("unknown-node", f"{body.node_id.hex()} of {context.department}")
-    if supported_rules(context.state, body.node_id) == max(1, body.rules):
-        return Refusal("nothing-to-change", f"the node knows rules {body.rules}")
+    if get_supported_rules(context.state, body.node_id) == max(1, body.rules):
+        return Refusal("nothing-to-change", f"the node already supports rules version {body.rules}")
     context.state.put(supports_key(body.node_id), max(1, body.rules).to_bytes(8, "big"))
     return None
 
 
-def raise_rules(context: Context, number: int) -> Refusal | None:
-    """Decide the next rules. Some voter has to know them already, so that all can be updated."""
-    present = context.setting("rules")
-    if next_rules(context.state) is not None:
-        return Refusal("nothing-to-change", f"rules {present + 1} are decided and wait")
-    if number != present + 1:
-        return Refusal("invalid-setting", f"rules {present} are in force, {present + 1} come next")
+def schedule_rules_upgrade(context: Context, number: int) -> Refusal | None:
+    """Schedule the next rules version.
+
+    At least one voter must already support it, which shows that the others can be updated.
+    """
+    current = context.setting("rules")
+    if get_next_rules(context.state) is not None:
+        return Refusal("nothing-to-change", f"rules version {current + 1} is already scheduled")
+    if number != current + 1:
+        return Refusal(
+            "invalid-setting",
+            f"the current rules version is {current}; the next must be {current + 1}",
+        )
     voters = frozenset().union(*context.voters.sets())
-    if all(supported_rules(context.state, voter) < number for voter in voters):
-        return Refusal("invalid-setting", f"no voter knows rules {number}; update one first")
+    if all(get_supported_rules(context.state, voter) < number for voter in voters):
+        return Refusal(
+            "invalid-setting", f"no voter supports rules version {number}; update one first"
+        )
     context.state.put(NEXT_RULES, encode(NextRules(number, context.time_ms)))
     return None
 
 
-def call_off_rules(context: Context, number: int) -> Refusal | None:
-    """Call off the rules that are decided, before they are in force."""
-    waiting = next_rules(context.state)
-    if waiting is None or waiting.number != number:
-        return Refusal("nothing-to-change", f"rules {number} do not wait to come into force")
+def cancel_rules_upgrade(context: Context, number: int) -> Refusal | None:
+    """Cancel a scheduled rules upgrade before it takes effect."""
+    scheduled = get_next_rules(context.state)
+    if scheduled is None or scheduled.number != number:
+        return Refusal("nothing-to-change", f"rules version {number} is not scheduled")
     context.state.put(NEXT_RULES, encode(NextRules(context.setting("rules"), context.time_ms)))
     return None
 
 
 def _genesis_values(genesis: Genesis) -> dict[str, int]:
-    given = {setting.name: setting.value for setting in genesis.settings}
-    settings = settings_under(given.get("rules", 1))
-    return {name: rule.default for name, rule in settings.items()} | given
+    overrides = {setting.name: setting.value for setting in genesis.settings}
+    settings = settings_for_rules(overrides.get("rules", 1))
+    return {name: rule.default for name, rule in settings.items()} | overrides
 
 
-def _node_ids(view: View, key: bytes) -> tuple[NodeId, ...]:
+def _read_node_ids(view: View, key: bytes) -> tuple[NodeId, ...]:
     value = view.get(key)
     assert value is not None, "genesis sets the nodes"
     return _NODE_IDS.decode(value)

@@ -1,15 +1,16 @@
-"""Emergency grants: given fast, and therefore narrow, short, and reviewed afterwards.
+"""Emergency (break-glass) grants: approved quickly, narrow, short-lived and reviewed afterwards.
 
     emergency.start ── emergency.confirm ──> approved ── emergency.review ──> justified
-     (consumer)         (another department's            │                └─> unjustified: revoked
-                         official: provider or           └─ no review in time: nothing goes
-                         co-approver)                       through, until it is reviewed
+     (consumer)         (provider or                     │                └─> unjustified: revoked
+                         co-approver)                    └─ review overdue: exchanges are
+                                                            blocked until it is reviewed
 
-Two people of two departments start one. Co-approvals and time limits of ordinary requests do not
-apply. Consortium settings limit the request, and queries on data about persons must name them. A
-department cannot start another emergency while the review of an earlier one is overdue. Then any
-other department may review it, because provider and co-approvers may have left. Such a review ends
-the grant. Emergencies have a list of their own, so that they are easy to find.
+Activation takes two people from two departments. The co-approvals and deadlines of ordinary
+requests do not apply. Consortium settings limit the request, and queries on personal data must
+specify their data subjects. A department cannot start another emergency while the review of an
+earlier one is overdue. An overdue review may be done by any other department, because the provider
+and the co-approvers may have left; such a review revokes the grant. Emergencies are kept in a
+separate list so that they are easy to find.
 """
 
 from typing import Annotated, Literal
@@ -17,22 +18,31 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from contracts.catalogue import dataset
-from contracts.grant_lifecycle import act_of, enter, may_stop, move, new_grant, own_approval, settle
-from contracts.grants import Emergency, GrantRequest, Reason, Review, grant
-from contracts.refusals import Refusal, moment
+from contracts.catalogue import get_dataset
+from contracts.grant_lifecycle import (
+    build_grant,
+    check_is_approver,
+    check_no_self_approval,
+    current_event,
+    insert_grant,
+    set_status,
+    update_grant,
+)
+from contracts.grants import Emergency, GrantRequest, Reason, Review, get_grant
+from contracts.refusals import Refusal, format_time
 from contracts.state import Context, View, emergencies_key, emergencies_list
 from ledger.codec import Decoder, Format, encode
 from ledger.types import Hash, Natural
 
 UNREVIEWED_MAX = 16
-"""Limit of a department's emergencies that wait for their confirmation or review."""
+"""Maximum number of confirmed emergencies per department that await review."""
 
 
 class EmergencyStart(Format, frozen=True):
-    """Body of `emergency.start`. The author is the consumer. The record's id is the grant's.
+    """Body of `emergency.start`. The author is the consumer. The record id becomes the grant id.
 
-    situation: what has happened.
+    Attributes:
+        situation: A description of the emergency.
     """
 
     request: GrantRequest
@@ -56,125 +66,131 @@ class EmergencyReview(Format, frozen=True):
     findings: Reason
 
 
-class Unreviewed(Format, frozen=True):
-    """A department's confirmed emergencies without a review.
+class UnreviewedEmergencies(Format, frozen=True):
+    """A department's confirmed emergencies that await review.
 
-    grants: grant id, and when its review is due; sorted.
+    Attributes:
+        grants: Sorted pairs of grant id and review deadline.
     """
 
     grants: Annotated[tuple[tuple[Hash, Natural], ...], Meta(max_length=UNREVIEWED_MAX)]
 
 
-_UNREVIEWED: Decoder[Unreviewed] = Decoder(Unreviewed, what="unreviewed", bytes_max=4096)
+_UNREVIEWED: Decoder[UnreviewedEmergencies] = Decoder(
+    UnreviewedEmergencies, what="unreviewed", bytes_max=4096
+)
 
 
-def unreviewed(view: View, consumer: str) -> Unreviewed:
-    """Return the department's emergencies that wait for their review."""
+def get_unreviewed(view: View, consumer: str) -> UnreviewedEmergencies:
+    """Return a department's emergencies that await review."""
     value = view.get(emergencies_key(consumer))
-    return Unreviewed(()) if value is None else _UNREVIEWED.decode(value)
+    return UnreviewedEmergencies(()) if value is None else _UNREVIEWED.decode(value)
 
 
 def start(context: Context, body: EmergencyStart) -> Refusal | None:
-    """Declare an emergency.
-
-    The grant lets nothing through before another department confirms it.
-    """
-    waiting = unreviewed(context.state, context.department).grants
-    late = [grant_id for grant_id, due_ms in waiting if context.time_ms >= due_ms]
-    if late:
-        return Refusal("review-missing", f"emergency {late[0].hex()[:16]}…")
-    fault = _too_wide(context, body.request)
-    if fault is not None:
-        return Refusal("emergency-too-wide", fault)
+    """Declare an emergency. The grant allows no exchange until another department confirms it."""
+    awaiting_review = get_unreviewed(context.state, context.department).grants
+    overdue_ids = [grant_id for grant_id, due_ms in awaiting_review if context.time_ms >= due_ms]
+    if overdue_ids:
+        return Refusal("review-missing", f"emergency {overdue_ids[0].hex()[:16]}…")
+    violation = _find_exceeded_limit(context, body.request)
+    if violation is not None:
+        return Refusal("emergency-too-broad", violation)
     emergency = Emergency(body.situation, None, 0, None)
-    asked = new_grant(context, body.request, emergency=emergency)
-    if isinstance(asked, Refusal):
-        return asked
-    enter(context, asked)
-    context.state.append(emergencies_list(), [asked.grant_id])
+    requested = build_grant(context, body.request, emergency=emergency)
+    if isinstance(requested, Refusal):
+        return requested
+    insert_grant(context, requested)
+    context.state.append(emergencies_list(), [requested.grant_id])
     return None
 
 
 def confirm(context: Context, body: EmergencyConfirm) -> Refusal | None:
-    """Confirm an emergency, as a second official of another department.
-
-    This activates the grant.
-    """
-    known = grant(context.state, body.grant_id)
-    if known is None:
+    """Confirm an emergency on behalf of a second department, which activates the grant."""
+    grant = get_grant(context.state, body.grant_id)
+    if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    if known.emergency is None:
-        return Refusal("no-emergency", "the grant is an ordinary one")
-    refusal = may_stop(known, context.department) or own_approval(context, known)
+    if grant.emergency is None:
+        return Refusal("not-an-emergency", "this is an ordinary grant")
+    refusal = check_is_approver(grant, context.department) or check_no_self_approval(context, grant)
     if refusal is not None:
         return refusal
-    if known.status != "requested":
-        return Refusal("already-decided", f"the grant is {known.status}")
-    if context.time_ms >= known.requested.time_ms + context.setting("emergency-confirm-ms"):
-        return Refusal("emergency-lapsed", f"it was declared at {moment(known.requested.time_ms)}")
-    waiting = unreviewed(context.state, known.consumer).grants
-    if len(waiting) >= UNREVIEWED_MAX:
-        return Refusal("review-missing", f"{known.consumer} has {len(waiting)} without a review")
-    act = act_of(context)
+    if grant.status != "requested":
+        return Refusal("already-decided", f"the grant is {grant.status}")
+    if context.time_ms >= grant.requested.time_ms + context.setting("emergency-confirm-ms"):
+        return Refusal(
+            "emergency-expired", f"it was declared at {format_time(grant.requested.time_ms)}"
+        )
+    awaiting_review = get_unreviewed(context.state, grant.consumer).grants
+    if len(awaiting_review) >= UNREVIEWED_MAX:
+        return Refusal(
+            "review-missing", f"{grant.consumer} has {len(awaiting_review)} unreviewed emergencies"
+        )
+    event = current_event(context)
     due_ms = context.time_ms + context.setting("emergency-review-ms")
-    emergency = msgspec.structs.replace(known.emergency, confirmed=act, review_due_ms=due_ms)
-    confirmed = msgspec.structs.replace(known, status="approved", decided=act, emergency=emergency)
-    move(context, confirmed)
-    waits = Unreviewed(tuple(sorted((*waiting, (known.grant_id, due_ms)))))
-    context.state.put(emergencies_key(known.consumer), encode(waits))
+    emergency = msgspec.structs.replace(grant.emergency, confirmed=event, review_due_ms=due_ms)
+    confirmed = msgspec.structs.replace(
+        grant, status="approved", decided=event, emergency=emergency
+    )
+    update_grant(context, confirmed)
+    updated = UnreviewedEmergencies(tuple(sorted((*awaiting_review, (grant.grant_id, due_ms)))))
+    context.state.put(emergencies_key(grant.consumer), encode(updated))
     return None
 
 
 def review(context: Context, body: EmergencyReview) -> Refusal | None:
-    """Review an emergency, as another department than the consumer.
+    """Review an emergency. The author must not be the consumer.
 
-    An unjustified grant ends. So does one that neither the provider nor a co-approver reviewed.
+    The grant is revoked if the verdict is `unjustified`, or if the reviewer is neither the provider
+    nor a co-approver.
     """
-    known = grant(context.state, body.grant_id)
-    if known is None:
+    grant = get_grant(context.state, body.grant_id)
+    if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    emergency = known.emergency
+    emergency = grant.emergency
     if emergency is None:
-        return Refusal("no-emergency", "the grant is an ordinary one")
-    late = emergency.confirmed is not None and context.time_ms >= emergency.review_due_ms
-    stranger = may_stop(known, context.department)
-    refusal = (None if late else stranger) or own_approval(context, known)
+        return Refusal("not-an-emergency", "this is an ordinary grant")
+    is_overdue = emergency.confirmed is not None and context.time_ms >= emergency.review_due_ms
+    not_approver = check_is_approver(grant, context.department)
+    refusal = (None if is_overdue else not_approver) or check_no_self_approval(context, grant)
     if refusal is not None:
         return refusal
     if emergency.confirmed is None or emergency.review is not None:
-        what = "not confirmed" if emergency.confirmed is None else "reviewed"
-        return Refusal("already-decided", f"the emergency is {what}")
-    act = act_of(context)
-    reviewed = msgspec.structs.replace(emergency, review=Review(body.verdict, body.findings, act))
-    moved = msgspec.structs.replace(known, emergency=reviewed)
-    ends = body.verdict == "unjustified" or stranger is not None
-    if ends and known.status in ("approved", "suspended"):
-        settle(context, moved, "revoked", body.findings)
+        status = "not confirmed" if emergency.confirmed is None else "reviewed"
+        return Refusal("already-decided", f"the emergency is {status}")
+    event = current_event(context)
+    reviewed = msgspec.structs.replace(emergency, review=Review(body.verdict, body.findings, event))
+    updated = msgspec.structs.replace(grant, emergency=reviewed)
+    should_revoke = body.verdict == "unjustified" or not_approver is not None
+    if should_revoke and grant.status in ("approved", "suspended"):
+        set_status(context, updated, "revoked", body.findings)
     else:
-        move(context, moved)
-    waiting = unreviewed(context.state, known.consumer).grants
-    left = Unreviewed(tuple(each for each in waiting if each[0] != known.grant_id))
-    context.state.put(emergencies_key(known.consumer), encode(left))
+        update_grant(context, updated)
+    awaiting_review = get_unreviewed(context.state, grant.consumer).grants
+    remaining = UnreviewedEmergencies(
+        tuple(entry for entry in awaiting_review if entry[0] != grant.grant_id)
+    )
+    context.state.put(emergencies_key(grant.consumer), encode(remaining))
     return None
 
 
-def _too_wide(context: Context, body: GrantRequest) -> str | None:
-    """Explain which limit of emergencies the request exceeds. Returns None if it exceeds none."""
+def _find_exceeded_limit(context: Context, body: GrantRequest) -> str | None:
+    """Describe the emergency limit that a request exceeds, or return None."""
     fields_max = context.setting("emergency-fields-max")
     exchanges_max = context.setting("emergency-exchanges-max")
-    longest_ms = context.setting("emergency-validity-max-ms")
+    validity_max_ms = context.setting("emergency-validity-max-ms")
     limits = body.limits
     if len(body.fields) > fields_max:
-        return f"{len(body.fields)} fields of at most {fields_max}"
+        return f"{len(body.fields)} fields requested, at most {fields_max} allowed"
     if not 0 < limits.exchanges_max <= exchanges_max:
-        return f"it has to allow 1 to {exchanges_max} exchanges"
-    if body.valid_until_ms > context.time_ms + longest_ms:
-        return f"it has to end by {moment(context.time_ms + longest_ms)}"
-    offered = dataset(context.state, body.provider, body.dataset)
-    if offered is not None and offered.subject_field is not None and not limits.subjects_named:
-        return "its queries have to name their subjects"
+        return f"it must be limited to between 1 and {exchanges_max} exchanges"
+    if body.valid_until_ms > context.time_ms + validity_max_ms:
+        return f"it must expire by {format_time(context.time_ms + validity_max_ms)}"
+    dataset = get_dataset(context.state, body.provider, body.dataset)
+    if dataset is not None and dataset.subject_field is not None and not limits.subjects_named:
+        return "it must require queries to specify their data subjects"
     if body.onward:
-        return "it cannot be shared onward"
+        return "it cannot allow onward sharing"
     if body.disclosure == "deferred":
-        return "the persons see its exchanges at once"
+        return "disclosure to data subjects cannot be deferred"
     return None

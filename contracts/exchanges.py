@@ -1,11 +1,12 @@
-"""Exchanges: receipts, acknowledgements, denials and voids, in batches of one record each.
+"""Exchange records: batches of receipts, acknowledgements, denials and voids.
 
-The header has one line for each grant: counts and the RFC 6962 root of that grant's items. The
-items are the attachment, grant by grant in the order of the lines. A receipt is checked against its
-grant *at its place in the ledger*. A receipt after the revocation is refused, even if its author
-did not know of the revocation (promise P2). A record is accepted whole or not at all.
+The record header has one *line* per grant, with counts and the RFC 6962 root of that grant's items.
+The items form the attachment, grouped by grant in the order of the lines. A receipt is validated
+against its grant *at its position in the ledger*: a receipt ordered after a revocation is refused,
+even if its author was unaware of the revocation (promise P2). A record is accepted or refused
+atomically.
 
-A receipt commits to content that the ledger never holds:
+A receipt commits to content that is never stored on the ledger:
 
 | what              | bytes                                                              |
 |-------------------|--------------------------------------------------------------------|
@@ -25,9 +26,9 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from contracts.catalogue import dataset
-from contracts.grants import Grant, exhausted, grant, put_grant, standing
-from contracts.limits import SMALLEST, Counts
+from contracts.catalogue import get_dataset
+from contracts.grants import Grant, check_grant_valid, check_limits, get_grant, put_grant
+from contracts.limits import EXCHANGE_USAGE_MIN, Counts
 from contracts.refusals import Refusal
 from contracts.state import Context, View, receipts_list
 from contracts.vocabularies import TermName
@@ -38,35 +39,41 @@ from ledger.tree import leaf_hashes, root_of
 from ledger.types import Hash, Identifier, Natural, PublicKey, Signature
 
 LINES_MAX = 16
-"""Limit of the lines, and so of the grants, in one record."""
+"""Maximum number of lines, and therefore of grants, in one record."""
 
 QUERY_BYTES_MAX = 64 * 1024
-"""Limit of a query, in bytes of JSON."""
+"""Maximum size of a query's JSON."""
 
-SIGN_IN_MAX = 8 * 1024
-"""Limit of the characters of an ID token."""
+ID_TOKEN_LENGTH_MAX = 8 * 1024
+"""Maximum length of an ID token, in characters."""
 
 TOTAL_MAX = 2**62
-"""Limit of a grant's rows, and of its bytes, over its whole life."""
+"""Maximum lifetime total of rows, and of bytes, under one grant."""
 
 ITEM_BYTES_MIN = 64
-"""Limit of the bytes that items have on average, at least.
+"""Minimum average size of the items in an attachment.
 
-Each item names an exchange and a commitment or a record, so none is shorter. Hashing takes time for
-each item. So the limits for bytes also limit the time that a record or a block costs.
+Every item contains an exchange id and a commitment or record id, so no valid item is shorter.
+Hashing has a fixed cost per item; with this minimum, the byte limits also bound the time needed to
+process a record or a block.
 """
 
 Count = Annotated[int, Meta(ge=1, le=10_000)]
 
 
 class ReceiptLine(Format, frozen=True):
-    """The exchanges under one grant.
+    """The summary of a record's receipts under one grant.
 
-    version, purpose, legal_basis: of the grant's version in force, under which each of these
-    exchanges was made. count: number of exchanges. rows, size_bytes: of content, as the author
-    states them; nobody adds up the items. items_root: RFC 6962 root over this line's items.
-    subjects_epoch: of the key of their subject tags (`contracts.subjects`), as the grant has it; 0
-    if it has none.
+    Attributes:
+        version: The current grant version, under which all these exchanges were made.
+        purpose: The purpose of that version.
+        legal_basis: The legal basis of that version.
+        count: Number of exchanges.
+        rows: Total rows, as stated by the author. Not checked against the items.
+        size_bytes: Total content size, as stated by the author. Not checked against the items.
+        items_root: RFC 6962 root over this line's items.
+        subjects_epoch: The grant's current subject tag epoch (`contracts.subjects`), or 0 if it has
+            none.
     """
 
     grant_id: Hash
@@ -81,9 +88,11 @@ class ReceiptLine(Format, frozen=True):
 
 
 class Line(Format, frozen=True):
-    """Acknowledgements, voids or denials under one grant.
+    """The summary of a record's acknowledgements, voids or denials under one grant.
 
-    count: number of items. items_root: RFC 6962 root over this line's items.
+    Attributes:
+        count: Number of items.
+        items_root: RFC 6962 root over this line's items.
     """
 
     grant_id: Hash
@@ -94,7 +103,8 @@ class Line(Format, frozen=True):
 class Receipts(Format, frozen=True):
     """Body of `exchange.receipts`. The author is the provider.
 
-    lines: sorted by grant, each grant once.
+    Attributes:
+        lines: One per grant, sorted by grant id.
     """
 
     lines: Annotated[tuple[ReceiptLine, ...], Meta(min_length=1, max_length=LINES_MAX)]
@@ -103,16 +113,18 @@ class Receipts(Format, frozen=True):
 class Acknowledgements(Format, frozen=True):
     """Body of `exchange.acknowledgements`. The author is the consumer.
 
-    lines: sorted by grant, each grant once.
+    Attributes:
+        lines: One per grant, sorted by grant id.
     """
 
     lines: Annotated[tuple[Line, ...], Meta(min_length=1, max_length=LINES_MAX)]
 
 
 class Voids(Format, frozen=True):
-    """Body of `exchange.voids`: receipts whose data was not sent. The author is the provider.
+    """Body of `exchange.voids`, for receipts whose data was not sent. The author is the provider.
 
-    lines: sorted by grant, each grant once.
+    Attributes:
+        lines: One per grant, sorted by grant id.
     """
 
     lines: Annotated[tuple[Line, ...], Meta(min_length=1, max_length=LINES_MAX)]
@@ -121,21 +133,28 @@ class Voids(Format, frozen=True):
 class Denials(Format, frozen=True):
     """Body of `exchange.denials`. The author is the provider. The grants need not exist.
 
-    lines: sorted by grant, each grant once.
+    Attributes:
+        lines: One per grant, sorted by grant id.
     """
 
     lines: Annotated[tuple[Line, ...], Meta(min_length=1, max_length=LINES_MAX)]
 
 
 class Receipt(Format, frozen=True, tag=1):
-    """One exchange, as its provider attests it. It is an item of the attachment.
+    """The provider's attestation of one exchange, stored as an attachment item.
 
-    exchange_id: 32 random bytes of the consumer. request, response, case: commitment.
-    rows, size_bytes: rounded up (`contracts.limits`), 0 if not known.
-    subjects: persons, rounded up, 0 if not known. subjects_root: of the persons' blinded tags,
-    sorted, each once, with as many leaves as `subjects` says; 32 zero bytes if the dataset names no
-    persons. actor: commitment to the pseudonym of the consumer's official or service that acted;
-    None for exchanges that took place elsewhere.
+    Attributes:
+        exchange_id: 32 random bytes chosen by the consumer.
+        request: Commitment to the requested fields and the query.
+        response: Commitment to the response.
+        case: Commitment to the case number.
+        rows: Rounded up (`contracts.limits`), or 0 if unknown.
+        size_bytes: Rounded up, or 0 if unknown.
+        subjects: Number of data subjects, rounded up, or 0 if unknown.
+        subjects_root: Merkle root of the blinded subject tags (sorted and unique), padded to
+            `subjects` leaves. 32 zero bytes if the dataset has no subject field.
+        actor: Commitment to the pseudonym of the consumer's official or application. None for
+            externally delivered exchanges.
     """
 
     exchange_id: Hash
@@ -150,9 +169,12 @@ class Receipt(Format, frozen=True, tag=1):
 
 
 class Acknowledgement(Format, frozen=True, tag=2):
-    """The consumer's confirmation that it received the content of these commitments.
+    """The consumer's confirmation that it received the committed content.
 
-    receipt_record: id of the record that has the receipt. request, response: as in the receipt.
+    Attributes:
+        receipt_record: Id of the record that contains the receipt.
+        request: The same commitment as in the receipt.
+        response: The same commitment as in the receipt.
     """
 
     exchange_id: Hash
@@ -162,10 +184,11 @@ class Acknowledgement(Format, frozen=True, tag=2):
 
 
 class Void(Format, frozen=True, tag=3):
-    """A receipt whose data was not sent, or only in part.
+    """The provider's statement that a receipt's data was not sent, or only in part.
 
-    receipt_record: id of the record that has the receipt. delivered_bytes: bytes that were sent,
-    rounded up if not 0.
+    Attributes:
+        receipt_record: Id of the record that contains the receipt.
+        delivered_bytes: Number of bytes sent, rounded up unless it is 0.
     """
 
     exchange_id: Hash
@@ -175,10 +198,13 @@ class Void(Format, frozen=True, tag=3):
 
 
 class Denial(Format, frozen=True, tag=4):
-    """A request for an exchange that the provider refused, or could not serve.
+    """An exchange request that the provider refused or could not serve.
 
-    request: commitment. code: the cause, as docs/reference/errors.md explains it. count: number of
-    equal requests that this item stands for: of a flood, or of a minute in which the source failed.
+    Attributes:
+        request: Commitment to the requested fields and the query.
+        code: The error code (see docs/reference/errors.md).
+        count: Number of similar requests aggregated in this item, from a flood or from a minute
+            during which the source failed.
     """
 
     exchange_id: Hash
@@ -191,22 +217,28 @@ class Denial(Format, frozen=True, tag=4):
 Item = Receipt | Acknowledgement | Void | Denial
 
 EXCHANGE_ID = slice(4, 36)
-"""The place of the exchange id in the bytes of each item."""
+"""Position of the exchange id within any encoded item."""
 
 _ITEM: Decoder[Item] = Decoder(Item, what="exchange item", bytes_max=4096)
 
 
 class ExchangeRequest(Format, frozen=True):
-    """The request that a consumer's node sends to the provider's.
+    """The request that the consumer's node sends to the provider's node.
 
-    exchange_id: 32 random bytes. actor: commitment to the pseudonym of the official or service that
-    acts. grant_version: the version in force, as the consumer knows it. purpose: the grant's.
-    fields: the fields asked for, at most the granted ones, in the order wanted. query: JSON.
-    request_blinding: opens the commitment to fields and query. case: commitment to the case number.
-    created_ms: Unix time; providers take requests of the last minutes only. repeatable:
-    whether the consumer may send the request again within ten minutes, with another `created_ms`,
-    for the same answer and receipt. sign_in: for the dataset `uses-of-data`, the ID token of the
-    person who asks (`contracts.issuers`); else empty.
+    Attributes:
+        exchange_id: 32 random bytes.
+        actor: Commitment to the pseudonym of the requesting official or application.
+        grant_version: The current grant version as known to the consumer.
+        purpose: The grant's purpose.
+        fields: A subset of the granted fields, in the desired order.
+        query: The query, as JSON.
+        request_blinding: Opens the commitment to the fields and the query.
+        case: Commitment to the case number.
+        created_ms: Unix time. Providers accept only requests from the last few minutes.
+        repeatable: Whether the request is idempotent: the consumer may resend it within ten
+            minutes, with a new `created_ms`, to get the same response and receipt.
+        sign_in: The data subject's ID token (`contracts.issuers`) for the dataset `access-log`,
+            otherwise empty.
     """
 
     version: Literal[1]
@@ -223,14 +255,16 @@ class ExchangeRequest(Format, frozen=True):
     case: Hash
     created_ms: Natural
     repeatable: bool = False
-    sign_in: Annotated[str, Meta(max_length=SIGN_IN_MAX)] = ""
+    sign_in: Annotated[str, Meta(max_length=ID_TOKEN_LENGTH_MAX)] = ""
 
 
 class SignedRequest(Format, frozen=True):
-    """An exchange request as it is sent, the body of the RPC `exchange`.
+    """A signed exchange request, the body of the `exchange` RPC.
 
-    request: the bytes of an ExchangeRequest. key: a record key of the consumer. signature: over the
-    statement `exchange-request`, by that key.
+    Attributes:
+        request: An encoded ExchangeRequest.
+        key: One of the consumer's record keys.
+        signature: That key's signature over the `exchange-request` statement.
     """
 
     request: Annotated[bytes, Meta(max_length=2 * QUERY_BYTES_MAX)]
@@ -247,224 +281,241 @@ _SIGNED: Decoder[SignedRequest] = Decoder(
 
 
 def parse_item(data: bytes) -> Item:
-    """Read an item of an attachment. Raises Malformed."""
+    """Decode an attachment item. Raises Malformed if it is invalid."""
     return _ITEM.decode(data)
 
 
 def parse_request(data: bytes) -> ExchangeRequest:
-    """Read an exchange request. Raises Malformed."""
+    """Decode an exchange request. Raises Malformed if it is invalid."""
     return _REQUEST.decode(data)
 
 
 def parse_signed_request(data: bytes) -> SignedRequest:
-    """Read a signed exchange request. The signature is not checked. Raises Malformed."""
+    """Decode a signed request without verifying it. Raises Malformed if it is invalid."""
     return _SIGNED.decode(data)
 
 
-def admissible(
-    view: View, value: Grant, asked: ExchangeRequest, *, provider: str, time_ms: int
+def check_exchange_request(
+    view: View, grant: Grant, request: ExchangeRequest, *, provider: str, time_ms: int
 ) -> Refusal | None:
-    """Explain why a provider must not serve this request under this grant. Returns None if it may.
+    """Return a refusal if the provider must not serve a request under a grant.
 
-    The function applies the rules for the later receipt. It also checks what the receipt's header
-    does not show, such as the requested fields.
+    Applies the rules that the receipt will have to pass, and also checks what a receipt's header
+    does not reveal, such as the requested fields.
     """
-    if value.request.provider != provider:
-        return Refusal("not-the-provider", f"{value.request.provider} provides this grant's data")
-    if value.consumer != asked.consumer:
-        return Refusal("not-the-consumer", f"{value.consumer} holds this grant")
-    refusal = standing(view, value, time_ms=time_ms)
+    if grant.request.provider != provider:
+        return Refusal("not-the-provider", f"{grant.request.provider} provides this grant's data")
+    if grant.consumer != request.consumer:
+        return Refusal("not-the-consumer", f"{grant.consumer} holds this grant")
+    refusal = check_grant_valid(view, grant, time_ms=time_ms)
     if refusal is not None:
         return refusal
-    refusal = _other_right(value, asked.grant_version, asked.purpose, value.request.legal_basis)
+    refusal = _check_terms_match(
+        grant, request.grant_version, request.purpose, grant.request.legal_basis
+    )
     if refusal is not None:
         return refusal
-    offered = dataset(view, provider, value.request.dataset)
-    if offered is not None and offered.offer.carried == "elsewhere":
-        return Refusal("carried-elsewhere", f"{provider} has an exchange of its own for it")
-    extra = sorted(set(asked.fields) - set(value.request.fields))
+    dataset = get_dataset(view, provider, grant.request.dataset)
+    if dataset is not None and dataset.offer.delivery == "external":
+        return Refusal(
+            "delivered-externally", f"{provider} delivers this dataset through its own system"
+        )
+    extra = sorted(set(request.fields) - set(grant.request.fields))
     if extra:
-        return Refusal("not-granted-field", ", ".join(extra))
-    return exhausted(value, SMALLEST, time_ms=time_ms)
+        return Refusal("field-not-granted", ", ".join(extra))
+    return check_limits(grant, EXCHANGE_USAGE_MIN, time_ms=time_ms)
 
 
-def _other_right(value: Grant, version: int, purpose: str, legal_basis: str) -> Refusal | None:
-    """Explain why an exchange does not fit the grant's version, purpose or legal basis.
-
-    Returns None if it fits.
-    """
-    if version != value.version:
-        return Refusal("other-version", f"version {value.version} is in force, not {version}")
-    if purpose != value.request.purpose:
-        return Refusal("purpose-mismatch", f"the grant is for {value.request.purpose}")
-    if legal_basis != value.request.legal_basis:
-        return Refusal("legal-basis-mismatch", f"the grant rests on {value.request.legal_basis}")
+def _check_terms_match(
+    grant: Grant, version: int, purpose: str, legal_basis: str
+) -> Refusal | None:
+    """Return a refusal unless the version, purpose and legal basis match the grant."""
+    if version != grant.version:
+        return Refusal("version-mismatch", f"the current version is {grant.version}, not {version}")
+    if purpose != grant.request.purpose:
+        return Refusal("purpose-mismatch", f"the grant is for {grant.request.purpose}")
+    if legal_basis != grant.request.legal_basis:
+        return Refusal(
+            "legal-basis-mismatch", f"the grant's legal basis is {grant.request.legal_basis}"
+        )
     return None
 
 
-def announced_fault(lines: Sequence[ReceiptLine | Line], announced: AttachmentRef) -> str | None:
-    """Explain why an attachment cannot belong to these lines, by its announcement alone.
+def find_reference_mismatch(
+    lines: Sequence[ReceiptLine | Line], reference: AttachmentRef
+) -> str | None:
+    """Describe a mismatch between the lines and the header's attachment reference, or return None.
 
-    Returns None if it may. A single line covers every item, so its count and root are those of the
-    whole attachment.
+    Does not need the attachment itself. A single line covers all items, so its count and root must
+    equal those of the whole attachment.
     """
-    if announced.size_bytes < ITEM_BYTES_MIN * announced.count:
-        return f"{announced.count} items have at least {ITEM_BYTES_MIN * announced.count} bytes"
+    if reference.size_bytes < ITEM_BYTES_MIN * reference.count:
+        return f"{reference.count} items need at least {ITEM_BYTES_MIN * reference.count} bytes"
     line = lines[0]
-    if len(lines) > 1 or (line.items_root, line.count) == (announced.digest, announced.count):
+    if len(lines) > 1 or (line.items_root, line.count) == (reference.digest, reference.count):
         return None
-    return f"the items of grant {line.grant_id.hex()[:16]}… have another root"
+    return f"the items of grant {line.grant_id.hex()[:16]}… do not match their root"
 
 
-def lines_fault(lines: Sequence[ReceiptLine | Line], items: Sequence[bytes]) -> str | None:
-    """Explain why a body's lines do not fit the attached items. Returns None if they fit."""
-    place = 0
+def find_items_mismatch(lines: Sequence[ReceiptLine | Line], items: Sequence[bytes]) -> str | None:
+    """Describe a mismatch between the lines and the attached items, or return None."""
+    offset = 0
     for line in lines:
-        part = items[place : place + line.count]
-        if len(part) != line.count or items_root(part) != line.items_root:
-            return f"the items of grant {line.grant_id.hex()[:16]}… have another root"
-        place += line.count
-    return None if place == len(items) else "more items are attached than the lines count"
+        line_items = items[offset : offset + line.count]
+        if len(line_items) != line.count or items_root(line_items) != line.items_root:
+            return f"the items of grant {line.grant_id.hex()[:16]}… do not match their root"
+        offset += line.count
+    return None if offset == len(items) else "more items are attached than the lines count"
 
 
-def receipts(context: Context, body: Receipts) -> Refusal | None:
+def record_receipts(context: Context, body: Receipts) -> Refusal | None:
     """Record the exchanges that a provider is about to deliver.
 
-    Each grant has to allow an exchange now (`standing`). A revoked one does not.
+    Each grant must be valid at this point in the ledger (`check_grant_valid`), so receipts under a
+    revoked grant are refused.
     """
-    refusal = _misfit(context, body.lines)
+    refusal = _check_lines(context, body.lines)
     if refusal is not None:
         return refusal
-    for number, line in enumerate(body.lines):
-        known = grant(context.state, line.grant_id)
-        if known is None:
+    for line_index, line in enumerate(body.lines):
+        grant = get_grant(context.state, line.grant_id)
+        if grant is None:
             return Refusal("unknown-grant", line.grant_id.hex())
-        if known.request.provider != context.department:
-            return Refusal("not-the-provider", f"{known.request.provider} provides this data")
-        more = Counts(line.count, line.rows, line.size_bytes)
-        judged = _judged_here(context.state, known)
+        if grant.request.provider != context.department:
+            return Refusal("not-the-provider", f"{grant.request.provider} provides this data")
+        added = Counts(line.count, line.rows, line.size_bytes)
+        enforced = _with_enforceable_limits(context.state, grant)
         refusal = (
-            standing(context.state, judged, time_ms=context.time_ms)
-            or _other_right(known, line.version, line.purpose, line.legal_basis)
-            or _other_epoch(context.state, known, line)
-            or exhausted(judged, more, time_ms=context.time_ms)
+            check_grant_valid(context.state, enforced, time_ms=context.time_ms)
+            or _check_terms_match(grant, line.version, line.purpose, line.legal_basis)
+            or _check_epoch(context.state, grant, line)
+            or check_limits(enforced, added, time_ms=context.time_ms)
         )
         if refusal is not None:
             return refusal
-        item = context.record_id + number.to_bytes(2, "big")
-        listed = context.state.append_within(receipts_list(line.grant_id), known.receipts, item)
-        counted = known.counting(more, listed, time_ms=context.time_ms)
-        total = counted.total
+        item = context.record_id + line_index.to_bytes(2, "big")
+        list_head = context.state.append_embedded(
+            receipts_list(line.grant_id), grant.receipts, item
+        )
+        updated = grant.with_receipts(added, list_head, time_ms=context.time_ms)
+        total = updated.total
         if total.rows > TOTAL_MAX or total.size_bytes > TOTAL_MAX:
-            return Refusal("invalid-lines", f"rows or bytes beyond {TOTAL_MAX} in all")
-        put_grant(context, counted)
+            return Refusal(
+                "invalid-lines", f"the grant's total rows or bytes would exceed {TOTAL_MAX}"
+            )
+        put_grant(context, updated)
     return None
 
 
-def _judged_here(view: View, value: Grant) -> Grant:
-    """Return the grant with the limits that the ledger judges.
+def _with_enforceable_limits(view: View, grant: Grant) -> Grant:
+    """Return the grant with only the limits that the ledger can enforce.
 
-    If the data is carried elsewhere, receipts come later than the exchanges. The exchange there has
-    judged hours and rate.
+    Receipts for externally delivered data arrive after the exchanges, so hours and rate limits are
+    left to the external system.
     """
-    request, limits = value.request, value.request.limits
+    request, limits = grant.request, grant.request.limits
     if limits.hours is None and limits.rate is None:
-        return value
-    offered = dataset(view, request.provider, request.dataset)
-    if offered is None or offered.offer.carried == "nodes":
-        return value
-    left = msgspec.structs.replace(limits, hours=None, rate=None)
-    return msgspec.structs.replace(value, request=msgspec.structs.replace(request, limits=left))
+        return grant
+    dataset = get_dataset(view, request.provider, request.dataset)
+    if dataset is None or dataset.offer.delivery == "nodes":
+        return grant
+    enforceable = msgspec.structs.replace(limits, hours=None, rate=None)
+    return msgspec.structs.replace(
+        grant, request=msgspec.structs.replace(request, limits=enforceable)
+    )
 
 
-def _other_epoch(view: View, value: Grant, line: ReceiptLine) -> Refusal | None:
-    """Explain why a line's subject tags are not under the grant's newest key.
-
-    Returns None if they are, or if they need none.
-    """
-    epoch = value.subjects_epoch
+def _check_epoch(view: View, grant: Grant, line: ReceiptLine) -> Refusal | None:
+    """Return a refusal unless the line uses the grant's current tag key, or needs no tags."""
+    epoch = grant.subjects_epoch
     if line.subjects_epoch != epoch:
-        return Refusal("other-epoch", f"epoch {epoch} is in force, not {line.subjects_epoch}")
+        return Refusal("epoch-mismatch", f"the current epoch is {epoch}, not {line.subjects_epoch}")
     if epoch:
         return None
-    offered = dataset(view, value.request.provider, value.request.dataset)
-    if offered is None or not offered.needs_tags:
+    dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+    if dataset is None or not dataset.needs_tags:
         return None
-    return Refusal("no-subjects-key", f"{offered.publisher}/{offered.offer.name} names persons")
+    return Refusal(
+        "no-subjects-key", f"{dataset.publisher}/{dataset.offer.name} has a subject field"
+    )
 
 
-def acknowledgements(context: Context, body: Acknowledgements) -> Refusal | None:
-    """Record the exchanges that a consumer has received, even if the grant has ended since."""
-    refusal = _misfit(context, body.lines)
+def record_acknowledgements(context: Context, body: Acknowledgements) -> Refusal | None:
+    """Record that a consumer received exchanges. Allowed even after the grant has ended."""
+    refusal = _check_lines(context, body.lines)
     if refusal is not None:
         return refusal
     for line in body.lines:
-        known = grant(context.state, line.grant_id)
-        if known is None:
+        grant = get_grant(context.state, line.grant_id)
+        if grant is None:
             return Refusal("unknown-grant", line.grant_id.hex())
-        if known.consumer != context.department:
-            return Refusal("not-the-consumer", f"{known.consumer} holds this grant")
-        total = known.acknowledged + line.count
-        if total > known.exchanges:
-            return Refusal("more-than-received", f"{total} of {known.exchanges} exchanges")
-        put_grant(context, msgspec.structs.replace(known, acknowledged=total))
+        if grant.consumer != context.department:
+            return Refusal("not-the-consumer", f"{grant.consumer} holds this grant")
+        total = grant.acknowledged + line.count
+        if total > grant.exchanges:
+            return Refusal("exceeds-receipts", f"{total} of {grant.exchanges} exchanges")
+        put_grant(context, msgspec.structs.replace(grant, acknowledged=total))
     return None
 
 
-def voids(context: Context, body: Voids) -> Refusal | None:
-    """Void a provider's receipts whose data was not sent, or not all of it."""
-    refusal = _misfit(context, body.lines)
+def record_voids(context: Context, body: Voids) -> Refusal | None:
+    """Void receipts whose data was not sent, or only in part."""
+    refusal = _check_lines(context, body.lines)
     if refusal is not None:
         return refusal
     for line in body.lines:
-        known = grant(context.state, line.grant_id)
-        if known is None:
+        grant = get_grant(context.state, line.grant_id)
+        if grant is None:
             return Refusal("unknown-grant", line.grant_id.hex())
-        if known.request.provider != context.department:
-            return Refusal("not-the-provider", f"{known.request.provider} provides this data")
-        total = known.voided + line.count
-        if total > known.exchanges:
-            return Refusal("more-than-received", f"{total} of {known.exchanges} exchanges")
-        put_grant(context, msgspec.structs.replace(known, voided=total))
+        if grant.request.provider != context.department:
+            return Refusal("not-the-provider", f"{grant.request.provider} provides this data")
+        total = grant.voided + line.count
+        if total > grant.exchanges:
+            return Refusal("exceeds-receipts", f"{total} of {grant.exchanges} exchanges")
+        put_grant(context, msgspec.structs.replace(grant, voided=total))
     return None
 
 
-def denials(context: Context, body: Denials) -> Refusal | None:
-    """Record the requests that a provider refused, and count them in its grants."""
-    refusal = _misfit(context, body.lines)
+def record_denials(context: Context, body: Denials) -> Refusal | None:
+    """Record the requests that a provider denied, and update the counters of its grants."""
+    refusal = _check_lines(context, body.lines)
     if refusal is not None:
         return refusal
     for line in body.lines:
-        known = grant(context.state, line.grant_id)
-        if known is not None and known.request.provider == context.department:
-            denied = msgspec.structs.replace(known, denied=known.denied + line.count)
+        grant = get_grant(context.state, line.grant_id)
+        if grant is not None and grant.request.provider == context.department:
+            denied = msgspec.structs.replace(grant, denied=grant.denied + line.count)
             put_grant(context, denied)
     return None
 
 
-def _misfit(context: Context, lines: Sequence[ReceiptLine | Line]) -> Refusal | None:
+def _check_lines(context: Context, lines: Sequence[ReceiptLine | Line]) -> Refusal | None:
     count = lines[0].count
     if len(lines) > 1:
         grants = [line.grant_id for line in lines]
         if grants != sorted(set(grants)):
-            return Refusal("invalid-lines", "the lines are not sorted by grant, each once")
+            return Refusal(
+                "invalid-lines", "the lines must be sorted by grant, with one line per grant"
+            )
         count = sum([line.count for line in lines])
     if count != context.items:
-        return Refusal("invalid-lines", f"the lines do not count the {context.items} items")
+        return Refusal(
+            "invalid-lines", f"the line counts do not add up to the {context.items} items"
+        )
     return None
 
 
-# Commitments: blinded digests of content, which no dictionary attack can open.
+# Commitments: blinded digests of content that resist dictionary attacks.
 #
-# The ledger holds only commitments to a query, an answer, a case number or the acting person. The
-# blinding is 32 random bytes. Both parties keep it; for case and actor, the consumer alone. A party
-# with the blinding and the content can show what was committed to. Once the blinding is destroyed,
-# nobody can.
+# The ledger stores only commitments to the query, the response, the case number and the actor. The
+# blinding is 32 random bytes. Both parties store it, except that only the consumer has those for
+# the case and the actor. A party with the blinding and the content can open the commitment. Once
+# the blinding is destroyed, nobody can.
 #
-# A receipt commits to the tag of each data subject (`contracts.subjects`) separately, as the leaves
-# of a tree. So two receipts about one person look unrelated. The receipt's blinding opens all tags.
-# The blinding of one leaf, with its path, shows one tag and reveals nothing about the others. Tags
-# are sorted, so the leaf's place tells nothing about rows or identifiers.
+# A receipt commits to each subject tag (`contracts.subjects`) separately, as a leaf of a Merkle
+# tree, so two receipts about the same person are unlinkable. The receipt's blinding opens all tags.
+# One leaf's blinding and inclusion path open that tag and reveal nothing about the others. Tags are
+# sorted, so a leaf's index reveals nothing about rows or identifiers.
 
 BLINDING_BYTES = 32
 
@@ -472,47 +523,49 @@ Role = Literal["request", "response", "case", "actor", "subject", "question"]
 
 
 def commitment(ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes) -> bytes:
-    """Return the commitment to `content`, 32 bytes.
+    """Compute the 32-byte commitment to `content`.
 
-    blinding: 32 random bytes, used once. Raises ValueError if an id or blinding has another length.
+    Args:
+        blinding: 32 random bytes, never reused.
+
+    Raises:
+        ValueError: The ledger id or the blinding is not 32 bytes long.
     """
     if len(ledger_id) != 32 or len(blinding) != BLINDING_BYTES:
-        raise ValueError("a ledger id and a blinding have 32 bytes each")
-    head = b"concordat/commitment/v1\x00" + role.encode("ascii") + b"\x00"
-    return sha256(head + ledger_id + blinding + content).digest()
+        raise ValueError("the ledger id and the blinding must be 32 bytes each")
+    prefix = b"concordat/commitment/v1\x00" + role.encode("ascii") + b"\x00"
+    return sha256(prefix + ledger_id + blinding + content).digest()
 
 
-def request_commitment(ledger_id: bytes, asked: ExchangeRequest) -> bytes:
-    """Return the commitment to a request: its fields and its query."""
-    content = encode((asked.fields, asked.query))
-    return commitment(ledger_id, role="request", blinding=asked.request_blinding, content=content)
+def request_commitment(ledger_id: bytes, request: ExchangeRequest) -> bytes:
+    """Compute the commitment to a request's fields and query."""
+    content = encode((request.fields, request.query))
+    return commitment(ledger_id, role="request", blinding=request.request_blinding, content=content)
 
 
-def opens(value: bytes, ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes) -> bool:
-    """Return True if `value` is the commitment to `content` under `blinding`.
-
-    Takes constant time.
-    """
+def verify_opening(
+    value: bytes, ledger_id: bytes, *, role: Role, blinding: bytes, content: bytes
+) -> bool:
+    """Return True if `value` commits to `content` under `blinding`. Compares in constant time."""
     if len(blinding) != BLINDING_BYTES:
         return False
-    made = commitment(ledger_id, role=role, blinding=blinding, content=content)
-    return hmac.compare_digest(made, value)
+    expected = commitment(ledger_id, role=role, blinding=blinding, content=content)
+    return hmac.compare_digest(expected, value)
 
 
 def subject_blinding(blinding: bytes, number: int) -> bytes:
-    """Return the blinding of leaf `number` of a receipt's tags, 32 bytes.
-
-    blinding: the receipt's, 32 bytes.
-    """
+    """Derive the 32-byte blinding of subject leaf `number` from the receipt's 32-byte blinding."""
     message = b"concordat/subject/blinding/v1\x00" + number.to_bytes(8, "big")
     return hmac.digest(blinding, message, "sha256")
 
 
 def subjects_root(ledger_id: bytes, blinding: bytes, tags: Sequence[bytes], *, count: int) -> bytes:
-    """Return the RFC 6962 root of a receipt's blinded tags, 32 bytes.
+    """Compute the 32-byte RFC 6962 root of a receipt's blinded subject tags.
 
-    blinding: 32 random bytes, used once. tags: each once, in any order. count: leaves of the tree,
-    at least one for each tag. The other leaves hold nothing.
+    Args:
+        blinding: 32 random bytes, never reused.
+        tags: Unique tags, in any order.
+        count: Number of leaves, at least `len(tags)`. The extra leaves commit to empty content.
     """
     return root_of(leaf_hashes(subject_leaves(ledger_id, blinding, tags, count=count)))
 
@@ -520,15 +573,12 @@ def subjects_root(ledger_id: bytes, blinding: bytes, tags: Sequence[bytes], *, c
 def subject_leaves(
     ledger_id: bytes, blinding: bytes, tags: Sequence[bytes], *, count: int
 ) -> list[bytes]:
-    """Return the leaves under a receipt's `subjects_root`, 32 bytes each.
-
-    blinding, tags, count: as `subjects_root` takes them.
-    """
-    assert 0 < count >= len(tags), "each tag has its leaf"
-    filled = [*sorted(tags), *[b""] * (count - len(tags))]
+    """Compute the 32-byte leaves of the subject tree. Arguments are as for `subjects_root`."""
+    assert 0 < count >= len(tags), "every tag needs a leaf"
+    padded = [*sorted(tags), *[b""] * (count - len(tags))]
     return [
         commitment(
             ledger_id, role="subject", blinding=subject_blinding(blinding, number), content=tag
         )
-        for number, tag in enumerate(filled)
+        for number, tag in enumerate(padded)
     ]

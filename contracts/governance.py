@@ -1,15 +1,15 @@
-"""Proposals and ballots, by which departments together change the members and the settings.
+"""Governance: proposals and ballots by which departments change the membership and settings.
 
-    open ── ballots reach the threshold ──> decided
-      │ ├── they no longer can ───────────> rejected
-      │ └── its proposer takes it back ───> withdrawn
-      └──── its time is over (computed from the block's time, never written)
+    open ── approvals reach the threshold ──> decided
+      │ ├── the threshold is unreachable ───> rejected
+      │ └── the proposer withdraws it ──────> withdrawn
+      └──── it expires (computed from the block time, never stored)
 
-A proposal's id is the record id of `consortium.propose`, which is also its author's ballot for it.
-Each department has one ballot, and one that it signs later replaces it. Each new ballot causes a
-count, in which only departments in force count. The proposal is decided if approvals × 100 >
-threshold × departments in force. It is then executed at once, before the next record. If the action
-is not possible just then, the ballot is refused and may be cast again later.
+A proposal's id is the id of its `consortium.propose` record, which also counts as the author's
+approval. Each department has one ballot, which a later-signed ballot replaces. Every new ballot
+triggers a tally over the active departments. The proposal is decided when approvals × 100 >
+threshold × active departments, and its action is then executed immediately, before the next record.
+If the action is not possible at that point, the ballot is refused and may be cast again later.
 """
 
 from typing import Annotated, Literal
@@ -17,9 +17,9 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from contracts.consortium import DEPARTMENTS_MAX, departments_in_force, setting
-from contracts.membership import ACTIONS, Action, perform
-from contracts.refusals import Refusal, moment
+from contracts.consortium import DEPARTMENTS_MAX, get_active_departments, get_setting
+from contracts.membership import ACTIONS, Action, execute_action
+from contracts.refusals import Refusal, format_time
 from contracts.state import (
     PROPOSALS_LIST,
     Context,
@@ -32,12 +32,12 @@ from ledger.codec import Decoder, Format, encode
 from ledger.types import Hash, Identifier, Natural
 
 OPEN_PROPOSALS_MAX = 16
-"""Limit of the proposals that one department has open at a time."""
+"""Maximum number of open proposals per department."""
 
-TRIES_MAX = 8
-"""Limit of the proposals, and of the ballots, that a block judges for one department.
+ATTEMPTS_MAX = 8
+"""Maximum number of proposals, and of ballots, that one block evaluates per department.
 
-To refuse one may cost the check of 73 signatures at every node.
+Refusing one can cost every node 73 signature verifications.
 """
 
 Reason = Annotated[str, Meta(min_length=1, max_length=500)]
@@ -47,8 +47,8 @@ Status = Literal["open", "decided", "rejected", "withdrawn"]
 class Propose(Format, frozen=True):
     """Body of `consortium.propose`.
 
-    The author is any department in force. The record's id is the proposal's, and the record is its
-    author's ballot for it.
+    The author is any active department. The record id becomes the proposal id, and the record
+    counts as the author's approval.
     """
 
     action: Action
@@ -56,9 +56,10 @@ class Propose(Format, frozen=True):
 
 
 class Ballot(Format, frozen=True):
-    """Body of `consortium.ballot`. The author is any department in force.
+    """Body of `consortium.ballot`. The author is any active department.
 
-    approves: whether the ballot is for the proposal or against it.
+    Attributes:
+        approves: Whether the ballot is in favour of the proposal.
     """
 
     proposal_id: Hash
@@ -72,7 +73,11 @@ class Withdraw(Format, frozen=True):
 
 
 class CastVote(Format, frozen=True):
-    """A department's newest ballot on a proposal. created_ms: of its record."""
+    """A department's latest ballot on a proposal.
+
+    Attributes:
+        created_ms: Creation time of the ballot's record.
+    """
 
     department: Identifier
     approves: bool
@@ -80,11 +85,14 @@ class CastVote(Format, frozen=True):
 
 
 class Proposal(Format, frozen=True):
-    """A proposal in the state.
+    """A proposal as stored in the state.
 
-    status: `decided` and executed, `rejected` by ballots, `withdrawn` by its proposer, or `open`,
-    also after its time. decided_height: the height at which it got its status. expires_ms: the
-    first moment at which it takes no more ballots. ballots: sorted by department.
+    Attributes:
+        status: `is_decided` (and executed), `rejected`, `withdrawn` or `open`. An expired proposal
+            remains `open`.
+        decided_height: The height at which the status was set.
+        expires_ms: Unix time from which ballots are no longer accepted.
+        ballots: Sorted by department.
     """
 
     proposal_id: Hash
@@ -105,37 +113,39 @@ _IDS: Decoder[tuple[Hash, ...]] = Decoder(
 
 
 def parse_proposal(value: bytes) -> Proposal:
-    """Read a proposal from its state value. Raises Malformed."""
+    """Decode a proposal's state value. Raises Malformed if it is invalid."""
     return _PROPOSAL.decode(value)
 
 
-def proposal(view: View, proposal_id: bytes) -> Proposal | None:
-    """Return a proposal of any status, or None if there is none."""
+def get_proposal(view: View, proposal_id: bytes) -> Proposal | None:
+    """Return a proposal of any status, or None if it does not exist."""
     value = view.get(proposal_key(proposal_id))
     return None if value is None else _PROPOSAL.decode(value)
 
 
-def is_open(value: Proposal, *, time_ms: int) -> bool:
-    """Return True if the proposal takes ballots at `time_ms`."""
-    return value.status == "open" and time_ms < value.expires_ms
+def is_open(proposal: Proposal, *, time_ms: int) -> bool:
+    """Return True if the proposal accepts ballots at `time_ms`."""
+    return proposal.status == "open" and time_ms < proposal.expires_ms
 
 
-def open_proposals(view: View, proposer: str, *, time_ms: int) -> list[Proposal]:
-    """Return the proposals of a department that take ballots at `time_ms`, the oldest first."""
+def get_open_proposals(view: View, proposer: str, *, time_ms: int) -> list[Proposal]:
+    """Return a department's proposals that accept ballots at `time_ms`, oldest first."""
     value = view.get(open_proposals_key(proposer))
-    found = []
+    result = []
     for proposal_id in () if value is None else _IDS.decode(value):
-        known = proposal(view, proposal_id)
-        assert known is not None, "a proposal is never removed"
-        if is_open(known, time_ms=time_ms):
-            found.append(known)
-    return found
+        proposal = get_proposal(view, proposal_id)
+        assert proposal is not None, "a proposal is never removed"
+        if is_open(proposal, time_ms=time_ms):
+            result.append(proposal)
+    return result
 
 
 class Tally(Format, frozen=True):
     """The count of the valid ballots on a proposal.
 
-    departments: those in force. needed: approvals that decide.
+    Attributes:
+        departments: Number of active departments.
+        needed: Number of approvals required.
     """
 
     approvals: Natural
@@ -144,44 +154,44 @@ class Tally(Format, frozen=True):
     needed: Natural
 
     @property
-    def decided(self) -> bool:
-        """True if the approvals reach the threshold."""
+    def is_decided(self) -> bool:
+        """Whether the approvals have reached the threshold."""
         return self.approvals >= self.needed
 
     @property
-    def hopeless(self) -> bool:
-        """True if the approvals cannot reach the threshold any more, unless a ballot changes."""
+    def is_defeated(self) -> bool:
+        """Whether the threshold can no longer be reached unless a department changes its ballot."""
         return self.departments - self.rejections < self.needed
 
 
-def tally(view: View, value: Proposal) -> Tally:
-    """Count the ballots on a proposal that are valid in this state."""
-    in_force = departments_in_force(view)
-    counted = [cast.approves for cast in value.ballots if cast.department in in_force]
-    percent = threshold_percent(view, value.action)
+def tally(view: View, proposal: Proposal) -> Tally:
+    """Count the ballots that currently active departments have cast on a proposal."""
+    active = get_active_departments(view)
+    votes = [cast.approves for cast in proposal.ballots if cast.department in active]
+    percent = threshold_percent(view, proposal.action)
     return Tally(
-        approvals=counted.count(True),
-        rejections=counted.count(False),
-        departments=len(in_force),
-        needed=len(in_force) * percent // 100 + 1,
+        approvals=votes.count(True),
+        rejections=votes.count(False),
+        departments=len(active),
+        needed=len(active) * percent // 100 + 1,
     )
 
 
 def threshold_percent(view: View, action: Action) -> int:
-    """Return the percentage of departments in force that approvals of an action must exceed."""
-    return setting(view, ACTIONS[type(action)].threshold)
+    """Return the percentage of active departments that an action's approvals must exceed."""
+    return get_setting(view, ACTIONS[type(action)].threshold)
 
 
 def propose(context: Context, body: Propose) -> Refusal | None:
-    """Open a proposal. The same record is its author's approval."""
-    refusal = _attempt(context, body.action)
+    """Open a proposal and count it as the author's approval."""
+    refusal = _dry_run(context, body.action)
     if refusal is not None:
         return refusal
-    opened = open_proposals(context.state, context.department, time_ms=context.time_ms)
-    still_open = tuple(each.proposal_id for each in opened)
-    if len(still_open) >= OPEN_PROPOSALS_MAX:
-        return Refusal("too-many-proposals", f"{context.department} has {len(still_open)} open")
-    made = Proposal(
+    own_proposals = get_open_proposals(context.state, context.department, time_ms=context.time_ms)
+    open_ids = tuple(entry.proposal_id for entry in own_proposals)
+    if len(open_ids) >= OPEN_PROPOSALS_MAX:
+        return Refusal("too-many-proposals", f"{context.department} has {len(open_ids)} open")
+    created = Proposal(
         proposal_id=context.record_id,
         proposer=context.department,
         action=body.action,
@@ -192,73 +202,75 @@ def propose(context: Context, body: Propose) -> Refusal | None:
         expires_ms=context.time_ms + context.setting("proposal-validity-ms"),
         ballots=(CastVote(context.department, True, context.created_ms),),
     )
-    ids = encode((*still_open, context.record_id))
+    ids = encode((*open_ids, context.record_id))
     context.state.put(open_proposals_key(context.department), ids)
     context.state.append(PROPOSALS_LIST, [context.record_id])
-    return _settle(context, made)
+    return _apply_tally(context, created)
 
 
-def ballot(context: Context, body: Ballot) -> Refusal | None:
-    """Record a department's ballot. It replaces one that was signed earlier, and no other.
+def cast_ballot(context: Context, body: Ballot) -> Refusal | None:
+    """Record a department's ballot, replacing its previous one unless that was signed later.
 
-    So nobody can hand in a refused ballot again once the department has cast another one.
+    This stops anyone from replaying a refused ballot after the department has cast another one.
     """
-    known = _open(context, body.proposal_id)
-    if isinstance(known, Refusal):
-        return known
+    proposal = _get_open_proposal(context, body.proposal_id)
+    if isinstance(proposal, Refusal):
+        return proposal
     cast = CastVote(context.department, body.approves, context.created_ms)
-    ballots = {each.department: each for each in known.ballots}
-    before = ballots.get(context.department)
-    if before is not None and context.created_ms < before.created_ms:
-        return Refusal("already-voted", f"{context.department} has signed another ballot later")
+    ballots = {vote.department: vote for vote in proposal.ballots}
+    previous = ballots.get(context.department)
+    if previous is not None and context.created_ms < previous.created_ms:
+        return Refusal(
+            "already-voted", f"{context.department} has already cast a more recent ballot"
+        )
     ballots[context.department] = cast
-    newest = tuple(ballots[name] for name in sorted(ballots))
-    changed = msgspec.structs.replace(known, ballots=newest)
-    if before is not None and before.approves == cast.approves:
-        counted = tally(context.state, changed)
-        if not counted.decided and not counted.hopeless:
+    sorted_ballots = tuple(ballots[name] for name in sorted(ballots))
+    changed = msgspec.structs.replace(proposal, ballots=sorted_ballots)
+    if previous is not None and previous.approves == cast.approves:
+        result = tally(context.state, changed)
+        if not result.is_decided and not result.is_defeated:
             return Refusal("already-voted", f"{context.department}, and nothing has changed since")
-    return _settle(context, changed)
+    return _apply_tally(context, changed)
 
 
 def withdraw(context: Context, body: Withdraw) -> Refusal | None:
-    """Withdraw a proposal, as its proposer."""
-    known = _open(context, body.proposal_id)
-    if isinstance(known, Refusal):
-        return known
-    if known.proposer != context.department:
-        return Refusal("not-the-proposer", f"{known.proposer} proposed it")
-    _put(context, known, "withdrawn")
+    """Withdraw a proposal. The author must be the proposer."""
+    proposal = _get_open_proposal(context, body.proposal_id)
+    if isinstance(proposal, Refusal):
+        return proposal
+    if proposal.proposer != context.department:
+        return Refusal("not-the-proposer", f"{proposal.proposer} proposed it")
+    _put_proposal(context, proposal, "withdrawn")
     return None
 
 
-def _open(context: Context, proposal_id: bytes) -> Proposal | Refusal:
-    known = proposal(context.state, proposal_id)
-    if known is None:
+def _get_open_proposal(context: Context, proposal_id: bytes) -> Proposal | Refusal:
+    proposal = get_proposal(context.state, proposal_id)
+    if proposal is None:
         return Refusal("unknown-proposal", proposal_id.hex())
-    if known.status != "open":
-        return Refusal("proposal-closed", f"{known.status} at height {known.decided_height}")
-    if context.time_ms >= known.expires_ms:
-        return Refusal("proposal-closed", f"its time was over at {moment(known.expires_ms)}")
-    return known
+    if proposal.status != "open":
+        return Refusal("proposal-closed", f"{proposal.status} at height {proposal.decided_height}")
+    if context.time_ms >= proposal.expires_ms:
+        return Refusal("proposal-closed", f"expired at {format_time(proposal.expires_ms)}")
+    return proposal
 
 
-def _settle(context: Context, value: Proposal) -> Refusal | None:
-    """Count the ballots, execute the proposal if they decide it, and store its status."""
-    counted = tally(context.state, value)
-    if counted.decided:
-        _put(context, value, "decided")
-        return perform(context, value.action)
-    _put(context, value, "rejected" if counted.hopeless else "open")
+def _apply_tally(context: Context, proposal: Proposal) -> Refusal | None:
+    """Tally the ballots, store the resulting status, and execute the action if it is decided."""
+    result = tally(context.state, proposal)
+    if result.is_decided:
+        _put_proposal(context, proposal, "decided")
+        return execute_action(context, proposal.action)
+    _put_proposal(context, proposal, "rejected" if result.is_defeated else "open")
     return None
 
 
-def _put(context: Context, value: Proposal, status: Status) -> None:
-    height = value.decided_height if status == "open" else context.height
-    changed = msgspec.structs.replace(value, status=status, decided_height=height)
-    context.state.put(proposal_key(value.proposal_id), encode(changed))
+def _put_proposal(context: Context, proposal: Proposal, status: Status) -> None:
+    height = proposal.decided_height if status == "open" else context.height
+    changed = msgspec.structs.replace(proposal, status=status, decided_height=height)
+    context.state.put(proposal_key(proposal.proposal_id), encode(changed))
 
 
-def _attempt(context: Context, action: Action) -> Refusal | None:
-    """Try the action without writing anything. Returns the refusal, if any."""
-    return perform(msgspec.structs.replace(context, state=Overlay(context.state)), action)
+def _dry_run(context: Context, action: Action) -> Refusal | None:
+    """Execute the action on a throwaway overlay and return its refusal, if any."""
+    return execute_action(msgspec.structs.replace(context, state=Overlay(context.state)), action)

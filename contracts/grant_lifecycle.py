@@ -1,14 +1,15 @@
-"""The records that change a grant's status. `contracts.grants` has the statuses.
+"""Contracts that change a grant's status. `contracts.grants` has the state diagram.
 
-Most functions judge one kind of record each, and return a refusal or None. A decision on a waiting
-version names that version, so that nobody approves a text that they have not read. A record that
-stops or ends a whole grant names only the grant.
+Most public functions handle one record kind and return a refusal or None. The *approvers* are the
+provider and the dataset's co-approvers. A decision on a pending version specifies the version
+number, so that nobody approves terms that they have not read. A record that suspends or ends the
+whole grant specifies only the grant.
 """
 
 import msgspec
 
-from contracts.catalogue import PEOPLES_USES, Dataset, dataset
-from contracts.consortium import member, out_of_force, share_a_signer
+from contracts.catalogue import ACCESS_LOG_DATASET, Dataset, get_dataset
+from contracts.consortium import check_department_active, get_member, have_common_signer
 from contracts.grants import (
     DISCLOSURE_FIELDS,
     Deferral,
@@ -26,565 +27,584 @@ from contracts.grants import (
     Stage,
     Status,
     Suspension,
-    beyond_request,
-    grant,
-    narrowed,
+    find_excess,
+    get_grant,
+    intersect_approval,
     put_grant,
 )
 from contracts.limits import Limits
-from contracts.refusals import Refusal, moment
-from contracts.state import Context, View, acts_list, grants_list, held_list
-from contracts.vocabularies import unknown_terms
+from contracts.refusals import Refusal, format_time
+from contracts.state import Context, View, consumer_grants_list, grant_events_list, grants_list
+from contracts.vocabularies import check_terms
 
 
-def act_of(context: Context) -> GrantEvent:
-    """Return the act of this record: its author, place and time."""
+def current_event(context: Context) -> GrantEvent:
+    """Return the author, height and time of the current record."""
     return GrantEvent(context.height, context.time_ms, context.department, context.actor)
 
 
-def move(context: Context, value: Grant) -> None:
-    """Store a grant that this record has changed, and add the record to the grant's acts."""
-    done = context.record_id
-    acts = context.state.append_within(acts_list(value.grant_id), value.acts, done)
-    put_grant(context, msgspec.structs.replace(value, acts=acts))
+def update_grant(context: Context, grant: Grant) -> None:
+    """Store a changed grant and append the current record to its event list."""
+    head = context.state.append_embedded(
+        grant_events_list(grant.grant_id), grant.events, context.record_id
+    )
+    put_grant(context, msgspec.structs.replace(grant, events=head))
 
 
 def request(context: Context, body: GrantRequest) -> Refusal | None:
-    """Request a grant, as its consumer."""
-    asked = new_grant(context, body, emergency=None)
-    if isinstance(asked, Refusal):
-        return asked
-    enter(context, asked)
+    """Request a grant. The author becomes its consumer."""
+    created = build_grant(context, body, emergency=None)
+    if isinstance(created, Refusal):
+        return created
+    insert_grant(context, created)
     return None
 
 
-def new_grant(
+def build_grant(
     context: Context, body: GrantRequest, *, emergency: Emergency | None
 ) -> Grant | Refusal:
-    """Make the grant of a first request, or refuse it.
+    """Validate an initial request and build the grant.
 
-    An emergency waits for no ordinary decision.
+    An emergency grant has no pending version, because it bypasses the ordinary approval process.
     """
-    offered = _requestable(context, body)
-    if isinstance(offered, Refusal):
-        return offered
-    if offered.offer.sharing == "closed":
+    dataset = _validate_request(context, body)
+    if isinstance(dataset, Refusal):
+        return dataset
+    if dataset.offer.sharing == "closed":
         return Refusal("not-shared", f"{body.provider}/{body.dataset}")
-    refusal = _invalid_disclosure(context, body, offered)
+    refusal = _check_disclosure(context, body, dataset)
     if refusal is not None:
         return refusal
-    pending = None if emergency is not None else _pending(context, None, offered, version=1)
+    pending = None if emergency is not None else _build_pending(context, None, dataset, version=1)
     if isinstance(pending, Refusal):
         return pending
-    act = act_of(context)
+    event = current_event(context)
     return Grant(
         grant_id=context.record_id,
         consumer=context.department,
         request=body,
         version=1,
         versions=1,
-        co_approvers=offered.offer.co_approvers,
+        co_approvers=dataset.offer.co_approvers,
         status="requested",
         reason="",
-        requested=act,
-        decided=act,
+        requested=event,
+        decided=event,
         pending=pending,
         emergency=emergency,
     )
 
 
-def enter(context: Context, value: Grant) -> None:
-    """Store a new grant, and add it to the lists of its dataset and its consumer."""
-    move(context, value)
-    asked = value.request
-    context.state.append(grants_list(asked.provider, asked.dataset), [value.grant_id])
-    held = held_list(value.consumer, asked.provider, asked.dataset)
-    context.state.append(held, [value.grant_id])
+def insert_grant(context: Context, grant: Grant) -> None:
+    """Store a new grant and add it to the lists of its dataset and its consumer."""
+    update_grant(context, grant)
+    terms = grant.request
+    context.state.append(grants_list(terms.provider, terms.dataset), [grant.grant_id])
+    consumer_list = consumer_grants_list(grant.consumer, terms.provider, terms.dataset)
+    context.state.append(consumer_list, [grant.grant_id])
 
 
 def amend(context: Context, body: GrantAmend) -> Refusal | None:
-    """Request another version of a grant, as its consumer.
+    """Request a new version of a grant. The author must be the consumer.
 
-    It replaces the version in force as soon as it is approved, so it may not start later than now.
+    The version replaces the current one as soon as it is approved, so it may not start in the
+    future.
     """
-    known = _held(context, body.grant_id)
-    if isinstance(known, Refusal):
-        return known
-    asked = body.request
-    if (asked.provider, asked.dataset) != (known.request.provider, known.request.dataset):
-        return Refusal("other-dataset", f"{asked.provider}/{asked.dataset}")
-    if any(getattr(asked, name) != getattr(known.request, name) for name in DISCLOSURE_FIELDS):
-        kept = _disclosed(known.request)
-        return Refusal("other-disclosure", f"it is {kept}, not {_disclosed(asked)}")
-    if known.status not in ("approved", "suspended") or known.emergency is not None:
-        what = "an emergency" if known.emergency is not None else known.status
-        return Refusal("already-decided", f"the grant is {what}")
-    if known.pending is not None:
-        return Refusal("already-pending", f"version {known.pending.version} waits for a decision")
-    if asked.valid_from_ms > context.time_ms + context.setting("record-skew-ms"):
-        start = moment(asked.valid_from_ms)
-        return Refusal("invalid-validity", f"it starts at {start}, later than now")
-    offered = _requestable(context, asked)
-    if isinstance(offered, Refusal):
-        return offered
-    if context.time_ms < known.disclosed_from_ms:
-        from_ms = max(context.time_ms, asked.valid_from_ms)
-        refusal = _too_late(context, from_ms, known.disclosed_from_ms)
+    grant = _get_consumer_grant(context, body.grant_id)
+    if isinstance(grant, Refusal):
+        return grant
+    amendment = body.request
+    if (amendment.provider, amendment.dataset) != (grant.request.provider, grant.request.dataset):
+        return Refusal("dataset-mismatch", f"{amendment.provider}/{amendment.dataset}")
+    if any(getattr(amendment, name) != getattr(grant.request, name) for name in DISCLOSURE_FIELDS):
+        current = _describe_disclosure(grant.request)
+        return Refusal(
+            "disclosure-mismatch", f"it is {current}, not {_describe_disclosure(amendment)}"
+        )
+    if grant.status not in ("approved", "suspended") or grant.emergency is not None:
+        status = "an emergency" if grant.emergency is not None else grant.status
+        return Refusal("already-decided", f"the grant is {status}")
+    if grant.pending is not None:
+        return Refusal("already-pending", f"version {grant.pending.version} is awaiting a decision")
+    if amendment.valid_from_ms > context.time_ms + context.setting("record-skew-ms"):
+        start = format_time(amendment.valid_from_ms)
+        return Refusal("invalid-validity", f"it starts at {start}, which is in the future")
+    dataset = _validate_request(context, amendment)
+    if isinstance(dataset, Refusal):
+        return dataset
+    if context.time_ms < grant.disclosed_from_ms:
+        from_ms = max(context.time_ms, amendment.valid_from_ms)
+        refusal = _check_deferral(context, from_ms, grant.disclosed_from_ms)
         if refusal is not None:
             return refusal
-    version = known.versions + 1
-    pending = _pending(context, asked, offered, version=version)
+    version = grant.versions + 1
+    pending = _build_pending(context, amendment, dataset, version=version)
     if isinstance(pending, Refusal):
         return pending
-    move(context, msgspec.structs.replace(known, versions=version, pending=pending))
+    update_grant(context, msgspec.structs.replace(grant, versions=version, pending=pending))
     return None
 
 
 def accept(context: Context, body: GrantAccept) -> Refusal | None:
-    """Accept the waiting version for review, as the provider."""
-    found = _waiting(context, body.grant_id, body.version, ("received",))
-    if isinstance(found, Refusal):
-        return found
-    known, pending = found
-    if known.request.provider != context.department:
-        return Refusal("not-the-provider", f"{known.request.provider} provides this grant's data")
-    _stage(context, known, pending, "in-review")
+    """Start reviewing the pending version. The author must be the provider."""
+    result = _get_pending(context, body.grant_id, body.version, ("received",))
+    if isinstance(result, Refusal):
+        return result
+    grant, pending = result
+    if grant.request.provider != context.department:
+        return Refusal("not-the-provider", f"{grant.request.provider} provides this grant's data")
+    _set_stage(context, grant, pending, "in-review")
     return None
 
 
 def ask(context: Context, body: GrantReply) -> Refusal | None:
-    """Ask the consumer for information, as a decider. The deciders' time limit stops."""
-    found = _decidable(context, body.grant_id, body.version, ("received", "in-review"))
-    if isinstance(found, Refusal):
-        return found
-    known, pending = found
-    _stage(context, known, pending, "information-asked")
+    """Ask the consumer for more information, which pauses the approvers' deadline."""
+    result = _get_pending_for_approver(
+        context, body.grant_id, body.version, ("received", "in-review")
+    )
+    if isinstance(result, Refusal):
+        return result
+    grant, pending = result
+    _set_stage(context, grant, pending, "information-asked")
     return None
 
 
 def answer(context: Context, body: GrantReply) -> Refusal | None:
-    """Answer the deciders' question, as the consumer. Their time limit starts anew."""
-    found = _own_waiting(context, body, ("information-asked",))
-    if isinstance(found, Refusal):
-        return found
-    known, pending = found
+    """Answer an approver's question as the consumer, which restarts the approvers' deadline."""
+    result = _get_pending_for_consumer(context, body, ("information-asked",))
+    if isinstance(result, Refusal):
+        return result
+    grant, pending = result
     restarted = msgspec.structs.replace(pending, clock_from_ms=context.time_ms)
-    _stage(context, known, restarted, "in-review")
+    _set_stage(context, grant, restarted, "in-review")
     return None
 
 
 def approve(context: Context, body: GrantApprove) -> Refusal | None:
-    """Approve the waiting version, or a part of it, as a decider.
+    """Record an approver's full or partial approval of the pending version.
 
-    The last approval puts it in force. The grant then allows what all of them have approved.
+    The last approval makes the version current. The grant then allows the intersection of all
+    approvals.
     """
-    found = _decidable(context, body.grant_id, body.version, ("received", "in-review"))
-    if isinstance(found, Refusal):
-        return found
-    known, pending = found
+    result = _get_pending_for_approver(
+        context, body.grant_id, body.version, ("received", "in-review")
+    )
+    if isinstance(result, Refusal):
+        return result
+    grant, pending = result
     if context.department in pending.approved_by:
-        return Refusal("already-decided", f"{context.department} has approved")
-    refusal = own_approval(context, known)
+        return Refusal("already-decided", f"{context.department} has already approved")
+    refusal = check_no_self_approval(context, grant)
     if refusal is not None:
         return refusal
-    if known.status == "suspended":
-        return Refusal("grant-suspended", "resume it before another version comes into force")
-    allowed = _allowed(context, known, pending, body)
+    if grant.status == "suspended":
+        return Refusal("grant-suspended", "resume it before approving another version")
+    allowed = _intersect_approvals(context, grant, pending, body)
     if isinstance(allowed, Refusal):
         return allowed
     if allowed.valid_until_ms <= context.time_ms:
-        return _over(allowed, context.time_ms)
-    less = None if allowed == known.asked else allowed
+        return _expired_refusal(allowed, context.time_ms)
+    partial = None if allowed == grant.latest_request else allowed
     approved_by = tuple(sorted((*pending.approved_by, context.department)))
-    if approved_by != pending.deciders(known.request.provider):
-        waiting = msgspec.structs.replace(pending, approved_by=approved_by, allowed=less)
-        _stage(context, known, waiting, "in-review")
+    if approved_by != pending.approvers(grant.request.provider):
+        updated = msgspec.structs.replace(pending, approved_by=approved_by, allowed=partial)
+        _set_stage(context, grant, updated, "in-review")
         return None
-    in_force = msgspec.structs.replace(
-        known,
+    approved = msgspec.structs.replace(
+        grant,
         request=allowed,
-        wanted=None if less is None else known.asked,
+        original_request=None if partial is None else grant.latest_request,
         version=pending.version,
         co_approvers=pending.co_approvers,
         status="approved",
         reason="",
-        decided=act_of(context),
+        decided=current_event(context),
         pending=None,
-        before=known.total,
+        before=grant.total,
         window=0,
         in_window=0,
     )
-    move(context, in_force)
+    update_grant(context, approved)
     return None
 
 
-def _allowed(
-    context: Context, known: Grant, pending: PendingVersion, body: GrantApprove
+def _intersect_approvals(
+    context: Context, grant: Grant, pending: PendingVersion, body: GrantApprove
 ) -> GrantRequest | Refusal:
-    """Return what this approval and all earlier ones allow, or refuse a part that is none."""
-    so_far = pending.allowed or known.asked
+    """Return the intersection of this approval and all earlier ones, or a refusal."""
+    approved_so_far = pending.allowed or grant.latest_request
     if body.part is None:
-        return so_far
-    offered = dataset(context.state, known.request.provider, known.request.dataset)
-    assert offered is not None, "datasets stay in the state"
-    fault = _limits_fault(body.part.limits, offered)
-    if fault is not None:
-        return Refusal("invalid-limits", fault)
-    beyond = beyond_request(known.asked, body.part)
-    if beyond is not None:
-        return Refusal("beyond-request", beyond)
-    left = narrowed(so_far, body.part)
-    if isinstance(left, str):
-        return Refusal("nothing-left", left)
-    if left.valid_until_ms <= left.valid_from_ms:
+        return approved_so_far
+    dataset = get_dataset(context.state, grant.request.provider, grant.request.dataset)
+    assert dataset is not None, "datasets are never deleted"
+    problem = _find_invalid_limit(body.part.limits, dataset)
+    if problem is not None:
+        return Refusal("invalid-limits", problem)
+    excess = find_excess(grant.latest_request, body.part)
+    if excess is not None:
+        return Refusal("exceeds-request", excess)
+    intersection = intersect_approval(approved_so_far, body.part)
+    if isinstance(intersection, str):
+        return Refusal("approvals-disjoint", intersection)
+    if intersection.valid_until_ms <= intersection.valid_from_ms:
         return Refusal(
-            "nothing-left", f"it starts at {moment(left.valid_from_ms)}, and ends before"
+            "approvals-disjoint",
+            f"it would end before its start at {format_time(intersection.valid_from_ms)}",
         )
-    return left
+    return intersection
 
 
 def refuse(context: Context, body: GrantReply) -> Refusal | None:
-    """Refuse the waiting version, as a decider. A version in force stays in force."""
-    anywhere: tuple[Stage, ...] = ("received", "in-review", "information-asked")
-    found = _decidable(context, body.grant_id, body.version, anywhere)
-    if isinstance(found, Refusal):
-        return found
-    _drop(context, found[0], "refused", body.reason)
+    """Refuse the pending version as an approver. The current version is unaffected."""
+    any_stage: tuple[Stage, ...] = ("received", "in-review", "information-asked")
+    result = _get_pending_for_approver(context, body.grant_id, body.version, any_stage)
+    if isinstance(result, Refusal):
+        return result
+    _discard_pending(context, result[0], "refused", body.reason)
     return None
 
 
 def retract(context: Context, body: GrantReply) -> Refusal | None:
-    """Withdraw the waiting version, as the consumer. A version in force stays in force."""
-    anywhere: tuple[Stage, ...] = ("received", "in-review", "information-asked")
-    found = _own_waiting(context, body, anywhere)
-    if isinstance(found, Refusal):
-        return found
-    _drop(context, found[0], "withdrawn", body.reason)
+    """Retract the pending version as the consumer. The current version is unaffected."""
+    any_stage: tuple[Stage, ...] = ("received", "in-review", "information-asked")
+    result = _get_pending_for_consumer(context, body, any_stage)
+    if isinstance(result, Refusal):
+        return result
+    _discard_pending(context, result[0], "withdrawn", body.reason)
     return None
 
 
 def suspend(context: Context, body: GrantDecision) -> Refusal | None:
-    """Suspend a grant, as the provider or a co-approver. Each of them may, beside the others."""
-    known = grant(context.state, body.grant_id)
-    others = () if known is None else known.suspended_by
-    if known is None or not others or context.department in others:
-        return _end(context, body, ("approved",), "suspended")
-    refusal = may_stop(known, context.department)
+    """Suspend a grant. Each approver may add its own suspension, independently of the others."""
+    grant = get_grant(context.state, body.grant_id)
+    suspenders = () if grant is None else grant.suspended_by
+    if grant is None or not suspenders or context.department in suspenders:
+        return _transition(context, body, ("approved",), "suspended")
+    refusal = check_is_approver(grant, context.department)
     if refusal is not None:
         return refusal
-    more = Suspension(body.reason, act_of(context))
-    also = (*known.also_suspended, more)
-    move(context, msgspec.structs.replace(known, also_suspended=also))
+    suspension = Suspension(body.reason, current_event(context))
+    additional = (*grant.also_suspended, suspension)
+    update_grant(context, msgspec.structs.replace(grant, also_suspended=additional))
     return None
 
 
 def resume(context: Context, body: GrantDecision) -> Refusal | None:
-    """End a department's own suspension of a grant. The last one that ends puts it in force.
+    """Lift the author's suspension of a grant. Lifting the last one reactivates the grant.
 
-    Suspensions by departments that have retired end with it.
+    Suspensions by retired departments are lifted at the same time.
     """
-    known = grant(context.state, body.grant_id)
-    if known is None or known.status != "suspended":
-        return _end(context, body, ("suspended",), "approved")
-    able = [name for name in known.suspended_by if not _is_retired(context.state, name)]
-    if able and context.department not in able:
-        return Refusal("not-the-suspender", f"{', '.join(able)} suspended the grant")
-    refusal = own_approval(context, known)
+    grant = get_grant(context.state, body.grant_id)
+    if grant is None or grant.status != "suspended":
+        return _transition(context, body, ("suspended",), "approved")
+    suspenders = [name for name in grant.suspended_by if not _is_retired(context.state, name)]
+    if suspenders and context.department not in suspenders:
+        return Refusal("not-the-suspender", f"{', '.join(suspenders)} suspended the grant")
+    refusal = check_no_self_approval(context, grant)
     if refusal is not None:
         return refusal
-    left = [
-        each
-        for each in known.suspensions
-        if each.act.department in able and each.act.department != context.department
+    remaining = [
+        suspension
+        for suspension in grant.suspensions
+        if suspension.event.department in suspenders
+        and suspension.event.department != context.department
     ]
-    if not left:
-        return _end(context, body, ("suspended",), "approved")
-    first, *also = left
-    still = msgspec.structs.replace(
-        known, reason=first.reason, decided=first.act, also_suspended=tuple(also)
+    if not remaining:
+        return _transition(context, body, ("suspended",), "approved")
+    first, *additional = remaining
+    still_suspended = msgspec.structs.replace(
+        grant, reason=first.reason, decided=first.event, also_suspended=tuple(additional)
     )
-    move(context, still)
+    update_grant(context, still_suspended)
     return None
 
 
 def _is_retired(view: View, department: str) -> bool:
-    known = member(view, department)
-    return known is not None and known.status == "retired"
+    entry = get_member(view, department)
+    return entry is not None and entry.status == "retired"
 
 
 def revoke(context: Context, body: GrantDecision) -> Refusal | None:
-    """Revoke a grant, as the provider or a co-approver. Later receipts are refused."""
-    return _end(context, body, ("approved", "suspended"), "revoked")
+    """Revoke a grant as an approver. Later receipts are refused."""
+    return _transition(context, body, ("approved", "suspended"), "revoked")
 
 
 def withdraw(context: Context, body: GrantDecision) -> Refusal | None:
-    """End a grant, as the consumer that no longer needs it."""
-    known = _held(context, body.grant_id)
-    if isinstance(known, Refusal):
-        return known
-    if known.status not in ("requested", "approved", "suspended"):
-        return Refusal("already-decided", f"the grant is {known.status}")
-    settle(context, known, "withdrawn", body.reason)
+    """Withdraw a grant that the consumer no longer needs."""
+    grant = _get_consumer_grant(context, body.grant_id)
+    if isinstance(grant, Refusal):
+        return grant
+    if grant.status not in ("requested", "approved", "suspended"):
+        return Refusal("already-decided", f"the grant is {grant.status}")
+    set_status(context, grant, "withdrawn", body.reason)
     return None
 
 
 def defer(context: Context, body: GrantDefer) -> Refusal | None:
-    """Move the end of a grant's deferral, as a decider. It cannot be moved once it has passed.
+    """Change the end of a grant's deferred disclosure, as an approver, before it has passed.
 
-    The longest deferral counts from the grant's first request, or from the later start of the
-    version in force. So only a renewal, which all deciders approve, allows more.
+    The maximum deferral counts from the initial request or from the start of the current version,
+    whichever is later. Extending it further therefore takes a renewal, which needs all approvers.
     """
-    known = grant(context.state, body.grant_id)
-    if known is None:
+    grant = get_grant(context.state, body.grant_id)
+    if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    refusal = may_stop(known, context.department) or own_approval(context, known)
+    refusal = check_is_approver(grant, context.department) or check_no_self_approval(context, grant)
     if refusal is not None:
         return refusal
-    if known.status in ("requested", "refused"):
-        return Refusal("already-decided", f"the grant is {known.status}")
-    ends_ms = known.disclosed_from_ms
+    if grant.status in ("requested", "refused"):
+        return Refusal("already-decided", f"the grant is {grant.status}")
+    ends_ms = grant.disclosed_from_ms
     if not ends_ms:
-        return Refusal("not-deferred", "the persons see its exchanges at once")
+        return Refusal("not-deferred", "its exchanges are disclosed to data subjects immediately")
     if context.time_ms >= ends_ms:
-        return Refusal("not-deferred", f"the persons see its exchanges since {moment(ends_ms)}")
+        return Refusal(
+            "not-deferred",
+            f"its exchanges have been disclosed to data subjects since {format_time(ends_ms)}",
+        )
     if body.until_ms == ends_ms:
-        return Refusal("nothing-to-change", f"it is deferred until {moment(ends_ms)}")
-    from_ms = max(known.requested.time_ms, known.request.valid_from_ms)
-    refusal = _too_late(context, from_ms, body.until_ms, before_ms=ends_ms)
+        return Refusal("nothing-to-change", f"it is deferred until {format_time(ends_ms)}")
+    from_ms = max(grant.requested.time_ms, grant.request.valid_from_ms)
+    refusal = _check_deferral(context, from_ms, body.until_ms, before_ms=ends_ms)
     if refusal is not None:
         return refusal
-    decided = Deferral(body.until_ms, body.reason, act_of(context))
-    move(context, msgspec.structs.replace(known, deferral=decided))
+    deferral = Deferral(body.until_ms, body.reason, current_event(context))
+    update_grant(context, msgspec.structs.replace(grant, deferral=deferral))
     return None
 
 
-def may_stop(known: Grant, department: str) -> Refusal | None:
-    """Explain why a department may not suspend, revoke or review a grant.
-
-    Returns None for the provider and the co-approvers.
-    """
-    provider = known.request.provider
-    if department != provider and department not in known.co_approvers:
+def check_is_approver(grant: Grant, department: str) -> Refusal | None:
+    """Return a refusal unless the department is the grant's provider or a co-approver."""
+    provider = grant.request.provider
+    if department != provider and department not in grant.co_approvers:
         return Refusal("not-the-provider", f"{provider} provides this grant's data")
     return None
 
 
-def own_approval(context: Context, known: Grant) -> Refusal | None:
-    """Refuse a co-approver's consent if one department can sign for it and for the consumer.
+def check_no_self_approval(context: Context, grant: Grant) -> Refusal | None:
+    """Refuse a co-approver's consent if one department can sign for both it and the consumer.
 
-    The provider may consent: its host has the data already.
+    The provider is exempt, because its host already has the data.
     """
-    name, consumer = context.department, known.consumer
-    if name == known.request.provider or not share_a_signer(context.state, name, consumer):
+    name, consumer = context.department, grant.consumer
+    if name == grant.request.provider or not have_common_signer(context.state, name, consumer):
         return None
-    return Refusal("own-approval", f"one department can sign for {name} and for {consumer}")
+    return Refusal("self-approval", f"one department can sign for {name} and for {consumer}")
 
 
-def _end(
-    context: Context, body: GrantDecision, before: tuple[Status, ...], after: Status
+def _transition(
+    context: Context, body: GrantDecision, from_statuses: tuple[Status, ...], to_status: Status
 ) -> Refusal | None:
-    known = grant(context.state, body.grant_id)
-    if known is None:
+    grant = get_grant(context.state, body.grant_id)
+    if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    refusal = may_stop(known, context.department)
+    refusal = check_is_approver(grant, context.department)
     if refusal is not None:
         return refusal
-    if known.status not in before:
-        return Refusal("already-decided", f"the grant is {known.status}")
-    settle(context, known, after, body.reason)
+    if grant.status not in from_statuses:
+        return Refusal("already-decided", f"the grant is {grant.status}")
+    set_status(context, grant, to_status, body.reason)
     return None
 
 
-def settle(context: Context, known: Grant, after: Status, reason: str) -> None:
-    """Give the grant another status. If that ends the grant, its waiting version ends too."""
-    pending = known.pending if after in ("approved", "suspended") else None
-    moved = msgspec.structs.replace(
-        known,
-        status=after,
+def set_status(context: Context, grant: Grant, status: Status, reason: str) -> None:
+    """Set a grant's status. A final status also discards the pending version."""
+    pending = grant.pending if status in ("approved", "suspended") else None
+    updated = msgspec.structs.replace(
+        grant,
+        status=status,
         reason=reason,
-        decided=act_of(context),
+        decided=current_event(context),
         pending=pending,
         also_suspended=(),
     )
-    move(context, moved)
+    update_grant(context, updated)
 
 
-def _drop(context: Context, known: Grant, after: Status, reason: str) -> None:
-    """End the waiting version. A grant without any approved version ends with it."""
-    if known.status == "requested":
-        settle(context, known, after, reason)
+def _discard_pending(context: Context, grant: Grant, after: Status, reason: str) -> None:
+    """Discard the pending version. A never-approved grant gets the final status `after`."""
+    if grant.status == "requested":
+        set_status(context, grant, after, reason)
     else:
-        move(context, msgspec.structs.replace(known, pending=None))
+        update_grant(context, msgspec.structs.replace(grant, pending=None))
 
 
-def _stage(context: Context, known: Grant, pending: PendingVersion, stage: Stage) -> None:
-    moved = msgspec.structs.replace(pending, stage=stage)
-    move(context, msgspec.structs.replace(known, pending=moved))
+def _set_stage(context: Context, grant: Grant, pending: PendingVersion, stage: Stage) -> None:
+    updated = msgspec.structs.replace(pending, stage=stage)
+    update_grant(context, msgspec.structs.replace(grant, pending=updated))
 
 
-def _held(context: Context, grant_id: bytes) -> Grant | Refusal:
-    """Return the grant, if the author is its consumer."""
-    known = grant(context.state, grant_id)
-    if known is None:
+def _get_consumer_grant(context: Context, grant_id: bytes) -> Grant | Refusal:
+    """Return the grant, or a refusal unless the author is its consumer."""
+    grant = get_grant(context.state, grant_id)
+    if grant is None:
         return Refusal("unknown-grant", grant_id.hex())
-    if known.consumer != context.department:
-        return Refusal("not-the-consumer", f"{known.consumer} asked for this grant")
-    return known
+    if grant.consumer != context.department:
+        return Refusal("not-the-consumer", f"{grant.consumer} requested this grant")
+    return grant
 
 
-def _waiting(
+def _get_pending(
     context: Context, grant_id: bytes, version: int, stages: tuple[Stage, ...]
 ) -> tuple[Grant, PendingVersion] | Refusal:
-    """Return a grant and its waiting version, if the number and the stage are these."""
-    known = grant(context.state, grant_id)
-    if known is None:
+    """Return a grant and its pending version, or a refusal if the number or stage differs."""
+    grant = get_grant(context.state, grant_id)
+    if grant is None:
         return Refusal("unknown-grant", grant_id.hex())
-    pending = known.pending
+    pending = grant.pending
     if pending is None:
-        return Refusal("already-decided", f"the grant is {known.status}, and no version waits")
+        return Refusal("already-decided", f"the grant is {grant.status} and has no pending version")
     if pending.version != version:
-        return Refusal("other-version", f"version {pending.version} waits, not {version}")
+        return Refusal("version-mismatch", f"the pending version is {pending.version}, not {version}")
     if pending.stage not in stages:
         return Refusal("already-decided", f"version {version} is {pending.stage}")
-    return known, pending
+    return grant, pending
 
 
-def _decidable(
+def _get_pending_for_approver(
     context: Context, grant_id: bytes, version: int, stages: tuple[Stage, ...]
 ) -> tuple[Grant, PendingVersion] | Refusal:
-    """Return a grant and its waiting version, if the author is one of its deciders."""
-    known = grant(context.state, grant_id)
-    if known is not None:
-        deciders = (known.request.provider, *known.co_approvers)
-        if known.pending is not None:
-            deciders = known.pending.deciders(known.request.provider)
-        if context.department not in deciders:
-            provider = known.request.provider
+    """Return a grant and its pending version, or a refusal unless the author is an approver."""
+    grant = get_grant(context.state, grant_id)
+    if grant is not None:
+        approvers = (grant.request.provider, *grant.co_approvers)
+        if grant.pending is not None:
+            approvers = grant.pending.approvers(grant.request.provider)
+        if context.department not in approvers:
+            provider = grant.request.provider
             return Refusal("not-the-provider", f"{provider} provides this grant's data")
-    return _waiting(context, grant_id, version, stages)
+    return _get_pending(context, grant_id, version, stages)
 
 
-def _own_waiting(
+def _get_pending_for_consumer(
     context: Context, body: GrantReply, stages: tuple[Stage, ...]
 ) -> tuple[Grant, PendingVersion] | Refusal:
-    """Return a grant and its waiting version, if the author is the consumer."""
-    known = _held(context, body.grant_id)
-    if isinstance(known, Refusal):
-        return known
-    return _waiting(context, body.grant_id, body.version, stages)
+    """Return a grant and its pending version, or a refusal unless the author is the consumer."""
+    grant = _get_consumer_grant(context, body.grant_id)
+    if isinstance(grant, Refusal):
+        return grant
+    return _get_pending(context, body.grant_id, body.version, stages)
 
 
-def _pending(
-    context: Context, asked: GrantRequest | None, offered: Dataset, *, version: int
+def _build_pending(
+    context: Context, amendment: GrantRequest | None, dataset: Dataset, *, version: int
 ) -> PendingVersion | Refusal:
-    """Let a version wait for its decision, or refuse it if a co-approver can never decide it."""
-    for name in offered.offer.co_approvers:
-        absent = out_of_force(context.state, name)
-        if absent is not None and absent.code == "department-retired":
-            detail = f"{name} was to approve grants on {offered.publisher}/{offered.offer.name}"
+    """Create a pending version, or refuse it if a co-approver has retired and can never decide."""
+    for name in dataset.offer.co_approvers:
+        inactive = check_department_active(context.state, name)
+        if inactive is not None and inactive.code == "department-retired":
+            detail = f"{name} is a co-approver of {dataset.publisher}/{dataset.offer.name}"
             return Refusal("department-retired", detail)
     return PendingVersion(
         version=version,
-        request=asked,
-        sharing=offered.offer.sharing,
-        co_approvers=offered.offer.co_approvers,
+        request=amendment,
+        sharing=dataset.offer.sharing,
+        co_approvers=dataset.offer.co_approvers,
         stage="received",
         approved_by=(),
-        asked=act_of(context),
+        requested=current_event(context),
         clock_from_ms=context.time_ms,
     )
 
 
-def _requestable(context: Context, body: GrantRequest) -> Dataset | Refusal:
-    """Return the dataset, if this request for it could be granted."""
-    where = f"{body.provider}/{body.dataset}"
-    offered = dataset(context.state, body.provider, body.dataset)
-    if offered is None:
-        return Refusal("unknown-dataset", where)
-    if offered.status == "withdrawn":
-        return Refusal("dataset-withdrawn", where)
-    if body.provider == context.department and body.dataset != PEOPLES_USES:
-        return Refusal("own-dataset", where)
-    absent = out_of_force(context.state, body.provider)
-    if absent is not None:
-        return absent
-    for name in offered.offer.co_approvers:
-        if share_a_signer(context.state, name, context.department):
-            return Refusal("own-approval", f"{name} approves grants on {where}")
+def _validate_request(context: Context, body: GrantRequest) -> Dataset | Refusal:
+    """Validate a grant request and return its dataset, or a refusal."""
+    dataset_name = f"{body.provider}/{body.dataset}"
+    dataset = get_dataset(context.state, body.provider, body.dataset)
+    if dataset is None:
+        return Refusal("unknown-dataset", dataset_name)
+    if dataset.status == "withdrawn":
+        return Refusal("dataset-withdrawn", dataset_name)
+    if body.provider == context.department and body.dataset != ACCESS_LOG_DATASET:
+        return Refusal("own-dataset", dataset_name)
+    inactive = check_department_active(context.state, body.provider)
+    if inactive is not None:
+        return inactive
+    for name in dataset.offer.co_approvers:
+        if have_common_signer(context.state, name, context.department):
+            return Refusal("self-approval", f"{name} approves grants on {dataset_name}")
     if len(set(body.fields)) < len(body.fields):
-        return Refusal("unknown-field", "a field is named twice")
+        return Refusal("unknown-field", "a field is listed twice")
     if list(body.fields) != sorted(body.fields):
         return Refusal("unknown-field", "the fields are not sorted")
-    unknown = sorted(set(body.fields) - {name for name, _ in offered.fields})
+    unknown = sorted(set(body.fields) - {name for name, _ in dataset.fields})
     if unknown:
-        return Refusal("unknown-field", f"{where} has no {', '.join(unknown)}")
-    refusal = unknown_terms(context.state, purpose=body.purpose, legal_basis=body.legal_basis)
+        return Refusal("unknown-field", f"{dataset_name} has no {', '.join(unknown)}")
+    refusal = check_terms(context.state, purpose=body.purpose, legal_basis=body.legal_basis)
     if refusal is not None:
         return refusal
-    fault = _limits_fault(body.limits, offered)
-    if fault is not None:
-        return Refusal("invalid-limits", fault)
-    return _invalid_validity(context, body) or offered
+    problem = _find_invalid_limit(body.limits, dataset)
+    if problem is not None:
+        return Refusal("invalid-limits", problem)
+    return _check_validity_period(context, body) or dataset
 
 
-def _limits_fault(limits: Limits, offered: Dataset) -> str | None:
-    """Explain which limit no grant on the dataset can have. Returns None if all can be."""
+def _find_invalid_limit(limits: Limits, dataset: Dataset) -> str | None:
+    """Describe why the limits are invalid for the dataset, or return None."""
     by_subject = limits.subjects_max or limits.subjects_named
-    if by_subject and offered.subject_field is None:
-        return f"{offered.publisher}/{offered.offer.name} names no subjects"
-    return limits.fault()
+    if by_subject and dataset.subject_field is None:
+        return f"{dataset.publisher}/{dataset.offer.name} has no subject field"
+    return limits.find_error()
 
 
-def _invalid_disclosure(context: Context, body: GrantRequest, offered: Dataset) -> Refusal | None:
-    """Explain why no grant can have this disclosure. Returns None if one can."""
+def _check_disclosure(context: Context, body: GrantRequest, dataset: Dataset) -> Refusal | None:
+    """Return a refusal if the requested disclosure mode is invalid for the dataset."""
     if (body.disclosure == "deferred") != (body.deferred_until_ms > 0):
-        return Refusal("invalid-disclosure", "only a deferral ends, and it has to")
-    if body.disclosure != "open" and offered.subject_field is None:
-        where = f"{offered.publisher}/{offered.offer.name}"
-        return Refusal("invalid-disclosure", f"{where} names no persons")
+        return Refusal(
+            "invalid-disclosure", "an end time must be given if and only if disclosure is deferred"
+        )
+    if body.disclosure != "open" and dataset.subject_field is None:
+        dataset_name = f"{dataset.publisher}/{dataset.offer.name}"
+        return Refusal("invalid-disclosure", f"{dataset_name} has no subject field")
     if body.disclosure != "deferred":
         return None
-    return _too_late(context, max(context.time_ms, body.valid_from_ms), body.deferred_until_ms)
+    return _check_deferral(
+        context, max(context.time_ms, body.valid_from_ms), body.deferred_until_ms
+    )
 
 
-def _too_late(
+def _check_deferral(
     context: Context, from_ms: int, until_ms: int, *, before_ms: int = 0
 ) -> Refusal | None:
-    """Explain why exchanges from a moment on cannot be deferred until another one.
+    """Return a refusal unless exchanges starting at `from_ms` may be deferred until `until_ms`.
 
-    Returns None if they can. before_ms: the end so far, which may be later than a setting allows
-    now; any earlier end is allowed too.
+    Args:
+        before_ms: The current end of the deferral. Any future time up to it is allowed, even if the
+            setting has since been lowered.
     """
     latest_ms = max(before_ms, from_ms + context.setting("deferral-max-ms"))
     if context.time_ms < until_ms <= latest_ms:
         return None
-    now, latest = moment(context.time_ms), moment(latest_ms)
+    now, latest = format_time(context.time_ms), format_time(latest_ms)
     return Refusal(
-        "invalid-disclosure", f"it ends at {moment(until_ms)}, not between {now} and {latest}"
+        "invalid-disclosure", f"it ends at {format_time(until_ms)}, not between {now} and {latest}"
     )
 
 
-def _disclosed(body: GrantRequest) -> str:
+def _describe_disclosure(body: GrantRequest) -> str:
     if body.disclosure != "deferred":
         return body.disclosure
-    return f"deferred until {moment(body.deferred_until_ms)}"
+    return f"deferred until {format_time(body.deferred_until_ms)}"
 
 
-def _invalid_validity(context: Context, body: GrantRequest) -> Refusal | None:
-    """Explain why the validity cannot be granted. Returns None if it can."""
+def _check_validity_period(context: Context, body: GrantRequest) -> Refusal | None:
+    """Return a refusal if the requested validity period is empty, too long or already over."""
     latest_ms = body.valid_from_ms + context.setting("grant-validity-max-ms")
     if max(body.valid_from_ms, context.time_ms) < body.valid_until_ms <= latest_ms:
         return None
-    start, end = moment(body.valid_from_ms), moment(body.valid_until_ms)
+    start, end = format_time(body.valid_from_ms), format_time(body.valid_until_ms)
     if body.valid_until_ms <= body.valid_from_ms:
         return Refusal("invalid-validity", f"it ends at {end}, not after its start at {start}")
     if body.valid_until_ms > latest_ms:
-        latest = moment(latest_ms)
+        latest = format_time(latest_ms)
         detail = f"it ends at {end}; if it starts at {start}, it may last until {latest}"
         return Refusal("invalid-validity", detail)
-    return _over(body, context.time_ms)
+    return _expired_refusal(body, context.time_ms)
 
 
-def _over(asked: GrantRequest, time_ms: int) -> Refusal:
-    detail = f"it ended at {moment(asked.valid_until_ms)}, and now it is {moment(time_ms)}"
+def _expired_refusal(terms: GrantRequest, time_ms: int) -> Refusal:
+    detail = (
+        f"it expired at {format_time(terms.valid_until_ms)}; the current time is "
+        f"{format_time(time_ms)}"
+    )
     return Refusal("invalid-validity", detail)

@@ -1,20 +1,19 @@
-"""Grants: the right to read fields of a dataset, for a purpose and on a legal basis.
+"""Grants: permissions to read fields of a dataset for a purpose and on a legal basis.
 
     requested ── approve ──> approved ── suspend ──> suspended ── revoke ──> revoked
         │ └───── refuse ───> refused │ <── resume ──────┘  └─ withdraw ─> withdrawn
         └─────── withdraw ─> withdrawn└─ revoke ─> revoked, withdraw ─> withdrawn
 
-    a version under decision:   received ── accept ──> in-review
+    a pending version:          received ── accept ──> in-review
                                     └── ask ──> information-asked ── answer ──> in-review
 
-A grant's id is the record id of its request. An amendment or renewal that its consumer asks for
-later is a new version of the same grant. The version in force stays until the new one is approved.
-The provider and each co-approver of the dataset decide. All of them have to approve; one refusal
-is enough to refuse.
+A grant's id is the record id of its request. An amendment or renewal is a new version of the same
+grant, and the current version applies until the new one is approved. The approvers are the provider
+and the dataset's co-approvers. Approval must be unanimous, so one refusal rejects the version.
 
-The state holds the decisions. `standing` computes from it and a time whether a grant allows an
-exchange *now*, and `overdue` whether a decision is late. So a grant expires without any record.
-`contracts.grant_lifecycle` judges the records that change a grant's status.
+The state stores only decisions. Given a time, `check_grant_valid` computes whether a grant allows
+an exchange and `is_overdue` whether a decision is late, so a grant expires without any record.
+`contracts.grant_lifecycle` has the contracts that change a grant's status.
 """
 
 from typing import Annotated, Literal, NamedTuple
@@ -22,7 +21,7 @@ from typing import Annotated, Literal, NamedTuple
 import msgspec
 from msgspec import Meta
 
-from contracts.calendars import working_days
+from contracts.calendars import get_working_days
 from contracts.catalogue import (
     CO_APPROVERS_MAX,
     DERIVATIONS_MAX,
@@ -30,11 +29,11 @@ from contracts.catalogue import (
     Dataset,
     FieldName,
     Sharing,
-    dataset,
+    get_dataset,
 )
-from contracts.consortium import out_of_force
+from contracts.consortium import check_department_active
 from contracts.limits import Counts, Limits
-from contracts.refusals import Refusal, moment
+from contracts.refusals import Refusal, format_time
 from contracts.state import Context, View, grant_key, read, setting_key, subjects_key
 from contracts.vocabularies import TermName
 from ledger.codec import Decoder, Format
@@ -47,19 +46,25 @@ FieldNames = Annotated[tuple[FieldName, ...], Meta(min_length=1, max_length=FIEL
 Departments = Annotated[tuple[Identifier, ...], Meta(max_length=CO_APPROVERS_MAX + 1)]
 Disclosure = Literal["open", "folded", "deferred"]
 DISCLOSURE_FIELDS = ("disclosure", "deferred_until_ms")
-"""The fields of a request that every version of a grant has alike."""
+"""The request fields that must be identical in all versions of a grant."""
 
 
 class GrantRequest(Format, frozen=True):
-    """Body of `grant.request`. The author is the consumer. The record's id is the grant's.
+    """Body of `grant.request`. The author is the consumer. The record id becomes the grant id.
 
-    provider: the dataset's publisher, not the author. fields: sorted, no repeats. purpose: each
-    exchange states it again. description: the purpose in words. legal_basis: each receipt states it
-    again. legal_reference: the law and its section. valid_from_ms: Unix time, the first moment of
-    the grant. valid_until_ms: Unix time, the first moment after it. onward: whether the consumer
-    may share further what it derives from the data. disclosure: what the persons see whom the data
-    is about: `open` each exchange, `folded` one line a day, `deferred` nothing before
-    deferred_until_ms, and then each exchange. deferred_until_ms: Unix time; 0 if not `deferred`.
+    Attributes:
+        provider: The dataset's publisher.
+        fields: Sorted and unique.
+        purpose: A vocabulary term, repeated in every exchange.
+        description: The purpose in free text.
+        legal_basis: A vocabulary term, repeated in every receipt.
+        legal_reference: The law and its section.
+        valid_from_ms: Start of the validity period in Unix time, inclusive.
+        valid_until_ms: End of the validity period in Unix time, exclusive.
+        onward: Whether the consumer may share data that it derives from this data.
+        disclosure: What data subjects see in their access log. `open`: every exchange. `folded`:
+            one entry per day. `deferred`: nothing before `deferred_until_ms`, then every exchange.
+        deferred_until_ms: Unix time, or 0 unless disclosure is `deferred`.
     """
 
     provider: Identifier
@@ -80,8 +85,9 @@ class GrantRequest(Format, frozen=True):
 class GrantAmend(Format, frozen=True):
     """Body of `grant.amend`. The author is the consumer.
 
-    request: the new version, for the same dataset and with the same disclosure; a renewal changes
-    validity and limits alone.
+    Attributes:
+        request: The new version, with the same dataset and disclosure. A renewal changes only the
+            validity period and the limits.
     """
 
     grant_id: Hash
@@ -91,7 +97,9 @@ class GrantAmend(Format, frozen=True):
 class GrantAccept(Format, frozen=True):
     """Body of `grant.accept`. The author is the provider.
 
-    version: the version that is meant; another one may wait by the time the record is executed.
+    Attributes:
+        version: The version to review. A different one may be pending by the time the record is
+            executed.
     """
 
     grant_id: Hash
@@ -99,11 +107,14 @@ class GrantAccept(Format, frozen=True):
 
 
 class PartialApproval(Format, frozen=True):
-    """A part of a request, which a decider approves in place of the whole.
+    """The subset of a request that an approver grants instead of the whole.
 
-    fields: some or all of the requested ones, sorted. valid_until_ms: not after the requested end.
-    limits: none is wider than the requested one; a rate has the requested window, and hours the
-    requested offset. onward: only if it was requested.
+    Attributes:
+        fields: A subset of the requested fields, sorted.
+        valid_until_ms: No later than requested.
+        limits: No looser than requested. A rate must use the requested window, and hours the
+            requested UTC offset.
+        onward: May be true only if it was requested.
     """
 
     fields: FieldNames
@@ -113,10 +124,12 @@ class PartialApproval(Format, frozen=True):
 
 
 class GrantApprove(Format, frozen=True):
-    """Body of `grant.approve`. The provider or a co-approver is the author.
+    """Body of `grant.approve`. The author is the provider or a co-approver.
 
-    version: the version that is meant. part: all that is approved; None for the whole request. The
-    grant then allows what every decider has approved.
+    Attributes:
+        version: The pending version to approve.
+        part: The approved subset, or None for the whole request. The grant allows the intersection
+            of all approvals.
     """
 
     grant_id: Hash
@@ -128,8 +141,10 @@ class GrantReply(Format, frozen=True):
     """Body of `grant.refuse`, `grant.ask`, `grant.answer` and `grant.retract`.
 
     The provider or a co-approver refuses and asks. The consumer answers and retracts.
-    reason: the reason, the question, or the answer; every member can read it. version: the waiting
-    version that is meant.
+
+    Attributes:
+        reason: The reason, question or answer. Visible to all members.
+        version: The pending version that the record refers to.
     """
 
     grant_id: Hash
@@ -140,8 +155,8 @@ class GrantReply(Format, frozen=True):
 class GrantDecision(Format, frozen=True):
     """Body of `grant.suspend`, `grant.resume`, `grant.revoke` and `grant.withdraw`.
 
-    The provider or a co-approver suspends and revokes. Each department that suspended a grant has
-    to resume it. The consumer withdraws.
+    The provider or a co-approver suspends and revokes. Every department that suspended a grant must
+    resume it. The consumer withdraws.
     """
 
     grant_id: Hash
@@ -149,10 +164,12 @@ class GrantDecision(Format, frozen=True):
 
 
 class GrantDefer(Format, frozen=True):
-    """Body of `grant.defer`. The provider or a co-approver is the author.
+    """Body of `grant.defer`. The author is the provider or a co-approver.
 
-    until_ms: Unix time, still to come, from which the persons see the exchanges of a deferred
-    grant, in place of the time that was in force. reason: every member can read it.
+    Attributes:
+        until_ms: The new end of the deferral, a Unix time in the future. From then on, data
+            subjects see the grant's exchanges.
+        reason: Visible to all members.
     """
 
     grant_id: Hash
@@ -165,9 +182,11 @@ Stage = Literal["received", "in-review", "information-asked"]
 
 
 class GrantEvent(Format, frozen=True):
-    """An action on a grant: its author, place and time.
+    """The author, height and time of a record that changed a grant.
 
-    time_ms: the block's. actor: pseudonymous, as the record says.
+    Attributes:
+        time_ms: The block time.
+        actor: The pseudonym in the record header.
     """
 
     height: Natural
@@ -177,13 +196,16 @@ class GrantEvent(Format, frozen=True):
 
 
 class PendingVersion(Format, frozen=True):
-    """A version that waits for its decision.
+    """A grant version that is awaiting a decision.
 
-    request: None for the first version, which is the grant's own. sharing: the dataset's class when
-    it was asked for, which sets the time limits. approved_by: sorted. clock_from_ms: start of the
-    deciders' time limit; an answer starts it anew, and it does not run while the consumer is asked
-    for information. allowed: the request as far as all approvals so far allow it; None if that is
-    the whole.
+    Attributes:
+        request: None for the first version, whose terms are in the grant itself.
+        sharing: The dataset's sharing class at the time of the request, which determines the
+            deadlines.
+        approved_by: The departments that have approved so far, sorted.
+        clock_from_ms: The time from which the approvers' deadline counts. The deadline is paused
+            while the consumer is asked for information, and restarts with the answer.
+        allowed: The intersection of the approvals so far, or None if that is the whole request.
     """
 
     version: Natural
@@ -192,28 +214,30 @@ class PendingVersion(Format, frozen=True):
     co_approvers: Departments
     stage: Stage
     approved_by: Departments
-    asked: GrantEvent
+    requested: GrantEvent
     clock_from_ms: Natural
     allowed: GrantRequest | None = None
 
-    def deciders(self, provider: str) -> tuple[str, ...]:
-        """Return every department that has to approve, sorted."""
+    def approvers(self, provider: str) -> tuple[str, ...]:
+        """Return all departments that must approve, sorted."""
         return tuple(sorted((provider, *self.co_approvers)))
 
 
 class Review(Format, frozen=True):
-    """The result of an emergency's review."""
+    """The outcome of an emergency review."""
 
     verdict: Literal["justified", "unjustified"]
     findings: Reason
-    act: GrantEvent
+    event: GrantEvent
 
 
 class Emergency(Format, frozen=True):
-    """The part of a grant that only emergencies have.
+    """The additional state of an emergency grant.
 
-    confirmed: by the second person. review_due_ms: Unix time; from then on the grant lets nothing
-    through without a review; 0 before it is confirmed.
+    Attributes:
+        confirmed: The confirmation by the second person, or None.
+        review_due_ms: Unix time from which exchanges are blocked unless the emergency has been
+            reviewed. 0 before confirmation.
     """
 
     situation: Reason
@@ -223,37 +247,50 @@ class Emergency(Format, frozen=True):
 
 
 class Deferral(Format, frozen=True):
-    """The newest decision that moved the end of a grant's deferral. until_ms: Unix time."""
+    """The latest decision that changed the end of a grant's deferral.
+
+    Attributes:
+        until_ms: The new end, in Unix time.
+    """
 
     until_ms: Natural
     reason: Reason
-    act: GrantEvent
+    event: GrantEvent
 
 
 class Suspension(Format, frozen=True):
     """A department's suspension of a grant."""
 
     reason: Reason
-    act: GrantEvent
+    event: GrantEvent
 
 
 class Grant(Format, frozen=True):
-    """A grant in the state.
+    """A grant as stored in the state.
 
-    request: the version in force, or the first request if none was ever approved. version: the
-    number of that version. versions: how many were asked for. co_approvers: those of the version in
-    force. reason: of the status. decided: the act that gave it its status. pending: the version
-    that waits. total: by all receipts. before: the part of total that earlier versions used.
-    window: number of the newest window of the rate, counted since 1970. in_window: exchanges in
-    that window. acknowledged: exchanges that the consumer acknowledged. voided: exchanges whose
-    data was not sent, as the provider states. denied: requests that were refused under the grant.
-    acts: head of the list `list/acts/` grant id, whose items are the ids of the records that
-    changed the grant. receipts: head of the list `list/receipts/` grant id, whose items are record
-    id (32 bytes) ‖ number of the line in the record's body (2 bytes). wanted: the request as its
-    consumer made it, if the deciders approved a part of it; None if the whole is in force.
-    subjects_epoch: of the newest key of its subject tags, 0 before there is one. deferral: None
-    while the request's own end of the deferral is in force. also_suspended: the suspensions beside
-    that of `reason` and `decided`, the oldest first.
+    Attributes:
+        request: The terms of the current version, or the initial request if none was approved.
+        version: The number of that version.
+        versions: Number of versions requested so far.
+        co_approvers: The co-approvers of the current version.
+        reason: The reason given for the status.
+        decided: The event that set the status.
+        pending: The version awaiting a decision, or None.
+        total: Usage summed over all receipts.
+        before: The part of `total` used by earlier versions.
+        window: Index of the latest rate limit window, counted from 1970.
+        in_window: Number of exchanges in that window.
+        acknowledged: Number of exchanges that the consumer acknowledged.
+        voided: Number of exchanges whose data was not sent, according to the provider.
+        denied: Number of requests denied under the grant.
+        events: Head of the list `list/acts/` ‖ grant id. Its items are the ids of the records that
+            changed the grant.
+        receipts: Head of the list `list/receipts/` ‖ grant id. Each item is a record id (32 bytes)
+            ‖ the index of the line in the record's body (2 bytes).
+        original_request: The consumer's request if it was only partly approved, otherwise None.
+        subjects_epoch: Epoch of the latest subject tag key, or 0 if there is none yet.
+        deferral: None while the request's `deferred_until_ms` applies.
+        also_suspended: Suspensions in addition to the one in `reason` and `decided`, oldest first.
     """
 
     grant_id: Hash
@@ -275,40 +312,40 @@ class Grant(Format, frozen=True):
     acknowledged: Natural = 0
     voided: Natural = 0
     denied: Natural = 0
-    acts: ListHead = EMPTY_LIST
+    events: ListHead = EMPTY_LIST
     receipts: ListHead = EMPTY_LIST
-    wanted: GrantRequest | None = None
+    original_request: GrantRequest | None = None
     subjects_epoch: Natural = 0
     deferral: Deferral | None = None
     also_suspended: Annotated[tuple[Suspension, ...], Meta(max_length=CO_APPROVERS_MAX)] = ()
 
     @property
     def suspensions(self) -> tuple[Suspension, ...]:
-        """Every suspension that stands, the oldest first."""
+        """All active suspensions, oldest first."""
         if self.status != "suspended":
             return ()
         return (Suspension(self.reason, self.decided), *self.also_suspended)
 
     @property
     def suspended_by(self) -> tuple[str, ...]:
-        """The departments that have to resume the grant before it lets anything through."""
-        return tuple(each.act.department for each in self.suspensions)
+        """The departments that must resume the grant before it allows exchanges again."""
+        return tuple(suspension.event.department for suspension in self.suspensions)
 
     @property
     def disclosed_from_ms(self) -> int:
-        """Unix time from which the persons see its exchanges, or 0 if they see them at once.
+        """Unix time from which data subjects see the exchanges, or 0 if there is no deferral.
 
-        No later record changes it once it has passed.
+        Once this time has passed, no record can change it.
         """
         if self.deferral is None:
             return self.request.deferred_until_ms
         return self.deferral.until_ms
 
     @property
-    def asked(self) -> GrantRequest:
-        """The request that waits for a decision, else the request in force."""
-        waits = None if self.pending is None else self.pending.request
-        return self.request if waits is None else waits
+    def latest_request(self) -> GrantRequest:
+        """The terms of the pending version if there is one, otherwise the current terms."""
+        amendment = None if self.pending is None else self.pending.request
+        return self.request if amendment is None else amendment
 
     @property
     def exchanges(self) -> int:
@@ -326,65 +363,62 @@ class Grant(Format, frozen=True):
         return self.total.size_bytes
 
     def used(self) -> Counts:
-        """Return the part of the limits that the version in force has used."""
+        """Return the usage that counts against the current version's limits."""
         return Counts(
             self.total.exchanges - self.before.exchanges,
             self.total.rows - self.before.rows,
             self.total.size_bytes - self.before.size_bytes,
         )
 
-    def counting(self, more: Counts, receipts: ListHead, *, time_ms: int) -> "Grant":
-        """Return the grant after receipts for `more`.
-
-        receipts: new head of their list.
-        """
+    def with_receipts(self, added: Counts, receipts: ListHead, *, time_ms: int) -> "Grant":
+        """Return a copy with `added` usage counted and `receipts` as the new receipt list head."""
         rate = self.request.limits.rate
         window = 0 if rate is None else time_ms // rate.window_ms
         in_window = self.in_window if window == self.window else 0
         return msgspec.structs.replace(
             self,
-            total=self.total.plus(more),
+            total=self.total.plus(added),
             window=window,
-            in_window=0 if rate is None else in_window + more.exchanges,
+            in_window=0 if rate is None else in_window + added.exchanges,
             receipts=receipts,
         )
 
 
-_GRANT: Decoder[Grant] = Decoder(Grant, what="grant", bytes_max=128 * 1024, remembered=64)
+_GRANT: Decoder[Grant] = Decoder(Grant, what="grant", bytes_max=128 * 1024, cache_size=64)
 
 
 def parse_grant(value: bytes) -> Grant:
-    """Read a grant from its state value. Raises Malformed."""
+    """Decode a grant's state value. Raises Malformed if it is invalid."""
     decoded = _GRANT.decode(value)
-    checked_head(decoded.acts)
+    checked_head(decoded.events)
     checked_head(decoded.receipts)
     return decoded
 
 
-def grant(view: View, grant_id: bytes) -> Grant | None:
-    """Return a grant of any status, or None if there is none."""
+def get_grant(view: View, grant_id: bytes) -> Grant | None:
+    """Return a grant of any status, or None if it does not exist."""
     return read(view, grant_key(grant_id), _GRANT)
 
 
-def tags_key(view: View, grant_id: bytes, epoch: int) -> bytes | None:
-    """Return the public key of a grant's tags in an epoch, or None if there was no such epoch."""
+def get_subject_tag_key(view: View, grant_id: bytes, epoch: int) -> bytes | None:
+    """Return the public key for a grant's subject tags in an epoch, or None if there is none."""
     return view.get(subjects_key(grant_id, epoch))
 
 
-def put_grant(context: Context, value: Grant) -> None:
+def put_grant(context: Context, grant: Grant) -> None:
     """Store a grant in the state."""
-    context.state.put_value(grant_key(value.grant_id), value)
+    context.state.put_value(grant_key(grant.grant_id), grant)
 
 
-def narrowed(request: GrantRequest, part: PartialApproval) -> GrantRequest | str:
-    """Return what both a request and a part allow, or explain why nothing is left.
+def intersect_approval(request: GrantRequest, part: PartialApproval) -> GrantRequest | str:
+    """Return the intersection of a request and a partial approval, or a message if there is none.
 
-    No validity that has ended is refused here.
+    Does not check whether the resulting validity period is already over.
     """
     fields = tuple(name for name in request.fields if name in part.fields)
     if not fields:
         return f"no field is in both {', '.join(request.fields)} and {', '.join(part.fields)}"
-    limits = request.limits.shared(part.limits)
+    limits = request.limits.intersect(part.limits)
     if isinstance(limits, str):
         return limits
     return msgspec.structs.replace(
@@ -396,160 +430,173 @@ def narrowed(request: GrantRequest, part: PartialApproval) -> GrantRequest | str
     )
 
 
-def beyond_request(request: GrantRequest, part: PartialApproval) -> str | None:
-    """Explain which of a part's rights was not requested. Returns None if all were."""
+def find_excess(request: GrantRequest, part: PartialApproval) -> str | None:
+    """Describe how a partial approval exceeds the request, or return None."""
     extra = sorted(set(part.fields) - set(request.fields))
     if extra:
         return f"{', '.join(extra)} was not requested"
     if list(part.fields) != sorted(set(part.fields)):
-        return "the fields are not sorted, each once"
+        return "the fields must be sorted and unique"
     if part.valid_until_ms > request.valid_until_ms:
-        return f"the request ends at {moment(request.valid_until_ms)}"
+        return f"the request ends at {format_time(request.valid_until_ms)}"
     if part.onward and not request.onward:
-        return "sharing further was not requested"
-    limits = request.limits.shared(part.limits)
+        return "onward sharing was not requested"
+    limits = request.limits.intersect(part.limits)
     if isinstance(limits, str):
         return limits
-    wider = [name for name in Limits.__struct_fields__ if _differ(name, limits, part.limits)]
+    wider = [name for name in Limits.__struct_fields__ if _limit_differs(name, limits, part.limits)]
     return f"{', '.join(wider)}: wider than requested" if wider else None
 
 
-def _differ(name: str, first: Limits, second: Limits) -> bool:
+def _limit_differs(name: str, first: Limits, second: Limits) -> bool:
     return bool(getattr(first, name) != getattr(second, name))
 
 
-def standing(view: View, value: Grant, *, time_ms: int) -> Refusal | None:
-    """Explain why the grant allows no exchange at `time_ms`. Returns None if it allows one.
+def check_grant_valid(view: View, grant: Grant, *, time_ms: int) -> Refusal | None:
+    """Return a refusal if the grant allows no exchange at `time_ms`.
 
-    The limits on amounts and rate are checked by `exhausted`.
+    Quotas and the rate limit are checked separately, by `check_limits`.
     """
-    hours = value.request.limits.hours
-    refusal = own_standing(value, time_ms=time_ms)
+    hours = grant.request.limits.hours
+    refusal = check_grant_active(grant, time_ms=time_ms)
     if refusal is not None:
         return refusal
-    if hours is not None and not hours.contain(time_ms):
+    if hours is not None and not hours.contains(time_ms):
         return Refusal(
             "outside-hours",
-            f"grant {value.grant_id.hex()[:16]}… allows exchanges {hours}",
+            f"grant {grant.grant_id.hex()[:16]}… allows exchanges {hours}",
         )
-    return _offered(view, value, time_ms=time_ms, derivations=DERIVATIONS_MAX)
+    return _check_dataset_available(view, grant, time_ms=time_ms, derivations=DERIVATIONS_MAX)
 
 
-def own_standing(value: Grant, *, time_ms: int) -> Refusal | None:
-    """Explain why the grant by itself allows no exchange at `time_ms`. Returns None if it may.
+def check_grant_active(grant: Grant, *, time_ms: int) -> Refusal | None:
+    """Return a refusal if the grant's status, validity period or overdue review blocks exchanges.
 
-    Hours, limits, the dataset and the departments are not checked here.
+    Does not check hours, limits, the dataset or the departments.
     """
-    name = value.grant_id.hex()[:16]
-    match value.status:
+    short_id = grant.grant_id.hex()[:16]
+    match grant.status:
         case "requested" | "refused":
-            return Refusal("grant-not-active", f"grant {name}… is {value.status}")
+            return Refusal("grant-not-active", f"grant {short_id}… is {grant.status}")
         case "suspended":
-            return Refusal("grant-suspended", f"grant {name}… by {', '.join(value.suspended_by)}")
+            return Refusal(
+                "grant-suspended", f"grant {short_id}… by {', '.join(grant.suspended_by)}"
+            )
         case "revoked":
-            return Refusal("grant-revoked", f"grant {name}… at height {value.decided.height}")
+            return Refusal("grant-revoked", f"grant {short_id}… at height {grant.decided.height}")
         case "withdrawn":
-            return Refusal("grant-withdrawn", f"grant {name}… at height {value.decided.height}")
-    request = value.request
+            return Refusal("grant-withdrawn", f"grant {short_id}… at height {grant.decided.height}")
+    request = grant.request
     if time_ms < request.valid_from_ms:
-        start = moment(request.valid_from_ms)
-        return Refusal("grant-not-started", f"grant {name}… starts at {start}")
+        start = format_time(request.valid_from_ms)
+        return Refusal("grant-not-started", f"grant {short_id}… starts at {start}")
     if time_ms >= request.valid_until_ms:
-        end = moment(request.valid_until_ms)
-        return Refusal("grant-expired", f"grant {name}… ended at {end}")
-    emergency = value.emergency
+        end = format_time(request.valid_until_ms)
+        return Refusal("grant-expired", f"grant {short_id}… expired at {end}")
+    emergency = grant.emergency
     if emergency is not None and emergency.review is None and time_ms >= emergency.review_due_ms:
-        due = moment(emergency.review_due_ms)
-        return Refusal("review-missing", f"emergency {name}… was to be reviewed by {due}")
+        due = format_time(emergency.review_due_ms)
+        return Refusal("review-missing", f"the review of emergency {short_id}… was due by {due}")
     return None
 
 
-def ended(view: View, value: Grant, *, time_ms: int) -> Refusal | None:
-    """Explain why the grant allows no exchange at `time_ms`, without regard to its hours.
+def check_grant_usable(view: View, grant: Grant, *, time_ms: int) -> Refusal | None:
+    """Return a refusal if the grant is unusable at `time_ms`, disregarding its hours.
 
-    Returns None if it may allow one. Reads only the dataset and both departments, so that a proof
-    needs no more.
+    Reads only the dataset and the two departments, so that a proof needs no other state.
     """
-    name = value.grant_id.hex()[:16]
+    short_id = grant.grant_id.hex()[:16]
     return (
-        own_standing(value, time_ms=time_ms)
-        or value.request.limits.beyond(value.used(), Counts(1), name=name)
-        or _parties(view, value, dataset(view, value.request.provider, value.request.dataset))
+        check_grant_active(grant, time_ms=time_ms)
+        or grant.request.limits.check_quotas(grant.used(), Counts(1), name=short_id)
+        or _check_parties(
+            view, grant, get_dataset(view, grant.request.provider, grant.request.dataset)
+        )
     )
 
 
-def _parties(view: View, value: Grant, offered: Dataset | None) -> Refusal | None:
-    """Explain why the dataset or a department allows no exchange, or return None."""
-    request = value.request
-    if offered is None or offered.status == "withdrawn":
+def _check_parties(view: View, grant: Grant, dataset: Dataset | None) -> Refusal | None:
+    """Return a refusal if the dataset is withdrawn or either department is inactive."""
+    request = grant.request
+    if dataset is None or dataset.status == "withdrawn":
         return Refusal("dataset-withdrawn", f"{request.provider}/{request.dataset}")
-    return out_of_force(view, request.provider) or out_of_force(view, value.consumer)
+    return check_department_active(view, request.provider) or check_department_active(
+        view, grant.consumer
+    )
 
 
-def _offered(view: View, value: Grant, *, time_ms: int, derivations: int) -> Refusal | None:
-    """Explain why the dataset may not be read now, or return None.
+def _check_dataset_available(
+    view: View, grant: Grant, *, time_ms: int, derivations: int
+) -> Refusal | None:
+    """Return a refusal if the grant's dataset is unavailable.
 
-    It may not if it is withdrawn, if a party is out of force, or if it was derived under a grant to
-    which one of these reasons applies.
+    It is unavailable if it is withdrawn, if either department is inactive, or if it was derived
+    under a grant that is no longer valid. Origin grants are checked recursively, up to
+    `derivations` levels.
     """
-    request = value.request
-    offered = dataset(view, request.provider, request.dataset)
-    refusal = _parties(view, value, offered)
+    request = grant.request
+    dataset = get_dataset(view, request.provider, request.dataset)
+    refusal = _check_parties(view, grant, dataset)
     if refusal is not None:
         return refusal
-    assert offered is not None, "its parties were found in order"
-    for grant_id in offered.offer.derived_from:
-        where = f"{request.provider}/{request.dataset}"
-        origin = grant(view, grant_id)
+    assert dataset is not None, "checked by _check_parties"
+    for grant_id in dataset.offer.derived_from:
+        dataset_name = f"{request.provider}/{request.dataset}"
+        origin = get_grant(view, grant_id)
         if origin is None or derivations == 0:
-            return Refusal("origin-ended", f"{where} under grant {grant_id.hex()[:16]}…")
-        refusal = own_standing(origin, time_ms=time_ms) or _offered(
+            return Refusal(
+                "origin-grant-invalid", f"{dataset_name} under grant {grant_id.hex()[:16]}…"
+            )
+        refusal = check_grant_active(origin, time_ms=time_ms) or _check_dataset_available(
             view, origin, time_ms=time_ms, derivations=derivations - 1
         )
         if refusal is not None:
-            return Refusal("origin-ended", f"{where} under {refusal.detail}")
+            return Refusal("origin-grant-invalid", f"{dataset_name} under {refusal.detail}")
         if not origin.request.onward:
-            return Refusal("origin-ended", f"{where}: an amendment ended onward sharing")
+            return Refusal(
+                "origin-grant-invalid", f"{dataset_name}: an amendment ended onward sharing"
+            )
     return None
 
 
-def exhausted(value: Grant, more: Counts, *, time_ms: int) -> Refusal | None:
-    """Explain why `more` exceeds the grant's limits at `time_ms`. Returns None if it does not."""
-    limits = value.request.limits
-    name = value.grant_id.hex()[:16]
-    refusal = limits.beyond(value.used(), more, name=name)
+def check_limits(grant: Grant, added: Counts, *, time_ms: int) -> Refusal | None:
+    """Return a refusal if `added` usage would exceed a quota or the rate limit at `time_ms`."""
+    limits = grant.request.limits
+    short_id = grant.grant_id.hex()[:16]
+    refusal = limits.check_quotas(grant.used(), added, name=short_id)
     if refusal is not None or limits.rate is None:
         return refusal
     window = time_ms // limits.rate.window_ms
-    in_window = value.in_window if window == value.window else 0
-    if in_window + more.exchanges > limits.rate.exchanges:
-        following = moment((window + 1) * limits.rate.window_ms)
+    in_window = grant.in_window if window == grant.window else 0
+    if in_window + added.exchanges > limits.rate.exchanges:
+        next_window = format_time((window + 1) * limits.rate.window_ms)
         return Refusal(
             "rate-exceeded",
-            f"grant {name}… allows {limits.rate.exchanges} until {following}",
+            f"grant {short_id}… allows {limits.rate.exchanges} until {next_window}",
         )
     return None
 
 
-def due_ms(view: View, pending: PendingVersion) -> int | None:
-    """Return the time by which the deciders have to act, or None while they wait for the consumer.
+def decision_deadline_ms(view: View, pending: PendingVersion) -> int | None:
+    """Return the approvers' deadline, or None while they are waiting for the consumer.
 
-    A request that is not accepted for review yet has the shorter of two limits.
+    The `accept-days-*` settings apply until the review starts, and `decide-days-*` after that.
     """
     if pending.stage == "information-asked":
         return None
     step = "accept" if pending.stage == "received" else "decide"
     value = view.get(setting_key(f"{step}-days-{pending.sharing}"))
-    assert value is not None, "genesis sets each time limit"
+    assert value is not None, "genesis sets every deadline"
     days = int.from_bytes(value, "big")
-    return working_days(view).deadline_ms(from_ms=pending.clock_from_ms, days=days)
+    return get_working_days(view).deadline_ms(from_ms=pending.clock_from_ms, days=days)
 
 
 class NextAction(NamedTuple):
-    """The next action on a grant, and the departments that have to take it.
+    """The next action required on a grant, and who must take it.
 
-    departments: sorted. Each has to act if the action is `decide`, otherwise one of them. due_ms:
-    the deadline; None if there is none.
+    Attributes:
+        departments: Sorted. For `decide` all of them must act, otherwise any one of them.
+        due_ms: The deadline, or None if there is none.
     """
 
     departments: tuple[str, ...]
@@ -557,35 +604,34 @@ class NextAction(NamedTuple):
     due_ms: int | None
 
 
-def turn(view: View, value: Grant, *, time_ms: int) -> NextAction | None:
-    """Return the action that the grant waits for, or None if it waits for none."""
-    pending, emergency = value.pending, value.emergency
+def get_next_action(view: View, grant: Grant, *, time_ms: int) -> NextAction | None:
+    """Return the action that the grant is waiting for, or None."""
+    pending, emergency = grant.pending, grant.emergency
     if pending is not None:
         if pending.stage == "information-asked":
-            return NextAction((value.consumer,), "answer", None)
-        deciders = pending.deciders(value.request.provider)
-        left = tuple(each for each in deciders if each not in pending.approved_by)
-        return NextAction(left, "decide", due_ms(view, pending))
+            return NextAction((grant.consumer,), "answer", None)
+        approvers = pending.approvers(grant.request.provider)
+        remaining = tuple(name for name in approvers if name not in pending.approved_by)
+        return NextAction(remaining, "decide", decision_deadline_ms(view, pending))
     if emergency is None:
         return None
-    others = tuple(sorted((value.request.provider, *value.co_approvers)))
+    reviewers = tuple(sorted((grant.request.provider, *grant.co_approvers)))
     if emergency.confirmed is None:
-        lapse_ms = view.get(setting_key("emergency-confirm-ms"))
-        assert lapse_ms is not None, "genesis sets it"
-        due = value.requested.time_ms + int.from_bytes(lapse_ms, "big")
-        waits = value.status == "requested" and time_ms < due
-        return NextAction(others, "confirm", due) if waits else None
+        confirm_ms = view.get(setting_key("emergency-confirm-ms"))
+        assert confirm_ms is not None, "genesis sets it"
+        due = grant.requested.time_ms + int.from_bytes(confirm_ms, "big")
+        is_confirmable = grant.status == "requested" and time_ms < due
+        return NextAction(reviewers, "confirm", due) if is_confirmable else None
     return (
-        NextAction(others, "review", emergency.review_due_ms) if emergency.review is None else None
+        NextAction(reviewers, "review", emergency.review_due_ms)
+        if emergency.review is None
+        else None
     )
 
 
-def overdue(view: View, value: Grant, *, time_ms: int) -> bool:
-    """Return True if the deciders are late with a waiting version.
-
-    This is computed, never stored.
-    """
-    if value.pending is None or value.status not in ("requested", "approved", "suspended"):
+def is_overdue(view: View, grant: Grant, *, time_ms: int) -> bool:
+    """Return True if the approvers have missed the deadline for a pending version."""
+    if grant.pending is None or grant.status not in ("requested", "approved", "suspended"):
         return False
-    due = due_ms(view, value.pending)
+    due = decision_deadline_ms(view, grant.pending)
     return due is not None and time_ms >= due

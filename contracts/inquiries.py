@@ -1,31 +1,34 @@
-"""Questions between departments, and their answers: who explains what stood out.
+"""Inquiries between departments, used to request an explanation for an anomaly.
 
-    question.ask ────────────> question.answer
-    (any department)           (the department that was asked)
+    inquiry.open ────────────> inquiry.reply
+    (any department)           (the addressee)
 
-An auditor asks about exchanges that differ from the usual ones (`audit.reports.anomalies`). Both
-texts stay on the ledger for every member to read. A question has one answer. Somebody who wants to
-know more asks another question.
+An auditor opens an inquiry about unusual exchanges (`audit.reports.anomalies`). The inquiry and its
+reply stay on the ledger, visible to all members. An inquiry has at most one reply; a follow-up is a
+new inquiry.
 """
 
 import msgspec
 
-from contracts.consortium import member
-from contracts.grant_lifecycle import act_of
-from contracts.grants import GrantEvent, Reason, grant
+from contracts.consortium import get_member
+from contracts.grant_lifecycle import current_event
+from contracts.grants import GrantEvent, Reason, get_grant
 from contracts.refusals import Refusal
-from contracts.state import Context, View, asked_list, question_key, questions_list, read
+from contracts.state import Context, View, inquiries_list, inquiry_key, opened_inquiries_list, read
 from ledger.codec import Decoder, Format
 from ledger.types import Hash, Identifier, Natural
 
 
-class QuestionAsk(Format, frozen=True):
-    """Body of `question.ask`. Any department is the author. The record's id is the question's.
+class InquiryOpen(Format, frozen=True):
+    """Body of `inquiry.open`. The author is any department. The record id becomes the inquiry id.
 
-    department: the one that has to answer; the author may ask itself. topic: what stood out, as
-    `audit.reports.anomalies` names it; later versions may add others. grant_id: the grant under
-    which it happened, None if there was none. since_ms: Unix time at which it began. reason: the
-    question, without personal data.
+    Attributes:
+        department: The addressee, which may be the author itself.
+        topic: The type of anomaly, as defined in `audit.reports.anomalies`. Later versions may add
+            types.
+        grant_id: The grant concerned, or None.
+        since_ms: Unix time at which the anomaly began.
+        reason: The text of the inquiry, without personal data.
     """
 
     department: Identifier
@@ -35,74 +38,86 @@ class QuestionAsk(Format, frozen=True):
     reason: Reason
 
 
-class QuestionAnswer(Format, frozen=True):
-    """Body of `question.answer`. The author is the department that was asked.
+class InquiryReply(Format, frozen=True):
+    """Body of `inquiry.reply`. The author is the inquiry's addressee.
 
-    reason: the explanation, without personal data.
+    Attributes:
+        reason: The explanation, without personal data.
     """
 
-    question_id: Hash
+    inquiry_id: Hash
     reason: Reason
 
 
-class GivenAnswer(Format, frozen=True):
-    """The answer to a question. record_id: of the record that has it."""
+class ReplyState(Format, frozen=True):
+    """The reply to an inquiry, as stored in the state.
+
+    Attributes:
+        record_id: Id of the `inquiry.reply` record.
+    """
 
     record_id: Hash
     reason: Reason
-    act: GrantEvent
+    event: GrantEvent
 
 
-class QuestionState(Format, frozen=True):
-    """A question in the state. asked: its content. act: of its author. answer: None until there is
-    one."""
+class InquiryState(Format, frozen=True):
+    """An inquiry as stored in the state.
 
-    question_id: Hash
-    asked: QuestionAsk
-    act: GrantEvent
-    answer: GivenAnswer | None
+    Attributes:
+        body: The body of the `inquiry.open` record.
+        event: The author, height and time of that record.
+        reply: None until the addressee replies.
+    """
 
-
-_QUESTION: Decoder[QuestionState] = Decoder(QuestionState, what="question", bytes_max=8 * 1024)
-
-
-def parse_question(value: bytes) -> QuestionState:
-    """Read a question from its state value. Raises Malformed."""
-    return _QUESTION.decode(value)
+    inquiry_id: Hash
+    body: InquiryOpen
+    event: GrantEvent
+    reply: ReplyState | None
 
 
-def question(view: View, question_id: bytes) -> QuestionState | None:
-    """Return a question, answered or not, or None if there is none."""
-    return read(view, question_key(question_id), _QUESTION)
+_INQUIRY: Decoder[InquiryState] = Decoder(InquiryState, what="inquiry", bytes_max=8 * 1024)
 
 
-def ask(context: Context, body: QuestionAsk) -> Refusal | None:
-    """Ask a department for an explanation. A suspended one can answer, a retired one cannot."""
-    asked = member(context.state, body.department)
-    if asked is None:
+def parse_inquiry(value: bytes) -> InquiryState:
+    """Decode an inquiry's state value. Raises Malformed if it is invalid."""
+    return _INQUIRY.decode(value)
+
+
+def get_inquiry(view: View, inquiry_id: bytes) -> InquiryState | None:
+    """Return an inquiry, or None if it does not exist."""
+    return read(view, inquiry_key(inquiry_id), _INQUIRY)
+
+
+def open_inquiry(context: Context, body: InquiryOpen) -> Refusal | None:
+    """Open an inquiry. The addressee may be suspended, but not retired."""
+    addressee = get_member(context.state, body.department)
+    if addressee is None:
         return Refusal("unknown-department", body.department)
-    if asked.status == "retired":
-        return Refusal("department-retired", f"{body.department} can answer nothing any more")
-    if body.grant_id is not None and grant(context.state, body.grant_id) is None:
+    if addressee.status == "retired":
+        return Refusal("department-retired", f"{body.department} can no longer reply")
+    if body.grant_id is not None and get_grant(context.state, body.grant_id) is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    question_id = context.record_id
-    value = QuestionState(question_id, body, act_of(context), None)
-    context.state.put_value(question_key(question_id), value)
-    for listed in (questions_list(), asked_list(context.department)):
-        context.state.append(listed, [question_id])
+    inquiry_id = context.record_id
+    inquiry = InquiryState(inquiry_id, body, current_event(context), None)
+    context.state.put_value(inquiry_key(inquiry_id), inquiry)
+    for list_key in (inquiries_list(), opened_inquiries_list(context.department)):
+        context.state.append(list_key, [inquiry_id])
     return None
 
 
-def answer(context: Context, body: QuestionAnswer) -> Refusal | None:
-    """Answer a question, as the department that was asked."""
-    known = question(context.state, body.question_id)
-    if known is None:
-        return Refusal("unknown-question", body.question_id.hex())
-    if known.asked.department != context.department:
-        return Refusal("not-asked", f"the question is for {known.asked.department}")
-    if known.answer is not None:
-        return Refusal("already-answered", f"at height {known.answer.act.height}")
-    given = GivenAnswer(context.record_id, body.reason, act_of(context))
-    answered = msgspec.structs.replace(known, answer=given)
-    context.state.put_value(question_key(known.question_id), answered)
+def reply_to_inquiry(context: Context, body: InquiryReply) -> Refusal | None:
+    """Reply to an inquiry. The author must be its addressee."""
+    inquiry = get_inquiry(context.state, body.inquiry_id)
+    if inquiry is None:
+        return Refusal("unknown-inquiry", body.inquiry_id.hex())
+    if inquiry.body.department != context.department:
+        return Refusal(
+            "not-the-addressee", f"the inquiry is addressed to {inquiry.body.department}"
+        )
+    if inquiry.reply is not None:
+        return Refusal("already-replied", f"at height {inquiry.reply.event.height}")
+    stored_reply = ReplyState(context.record_id, body.reason, current_event(context))
+    updated = msgspec.structs.replace(inquiry, reply=stored_reply)
+    context.state.put_value(inquiry_key(inquiry.inquiry_id), updated)
     return None

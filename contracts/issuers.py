@@ -1,7 +1,8 @@
-"""Sign-in issuers: OpenID Connect providers that identify the people who ask about their data.
+"""Sign-in issuers: the OpenID Connect providers trusted to authenticate data subjects.
 
-A ballot names an issuer, replaces it or ends it (`contracts.membership`). Providers check sign-ins
-with the ledger's keys alone. So a department that runs a portal cannot make up a person.
+A governance vote adds, replaces or removes an issuer (`contracts.membership`). Data providers
+verify ID tokens only with the keys on the ledger, so a department that runs a portal cannot
+impersonate a person.
 """
 
 import base64
@@ -11,7 +12,7 @@ from typing import Annotated, Any, Literal
 
 from msgspec import Meta
 
-from contracts.consortium import member
+from contracts.consortium import get_member
 from contracts.refusals import Refusal
 from contracts.state import ISSUERS, Context, View, read
 from ledger.codec import Decoder, Format, encode
@@ -20,27 +21,29 @@ from ledger.signatures import check_public_key
 from ledger.types import Identifier
 
 ISSUERS_MAX = 16
-"""Limit of the issuers in force."""
+"""Maximum number of issuers."""
 
 KEYS_MAX = 8
-"""Limit of an issuer's keys. Each may have 512 bytes, and a record's header has room for 8 KiB."""
+"""Maximum number of keys per issuer. A key has up to 512 bytes, and a record header 8 KiB."""
 
 PORTALS_MAX = 16
-"""Limit of the portals that one issuer serves."""
+"""Maximum number of portals per issuer."""
 
 RSA_BYTES = range(256, 513)
-"""Lengths of an RSA modulus: 2,048 to 4,096 bits."""
+"""Allowed lengths of an RSA modulus (2,048 to 4,096 bits)."""
 
 Algorithm = Literal["ES256", "Ed25519", "EdDSA", "PS256", "RS256"]
 Claim = Annotated[str, Meta(max_length=100)]
 
 
 class IssuerKey(Format, frozen=True):
-    """A public key with which an issuer signs.
+    """A public key that verifies an issuer's ID tokens.
 
-    key_id: `kid` in the head of its tokens. algorithm: the only one for which the key counts (RFC
-    7518, RFC 9864). key: x ‖ y of the point on P-256, 64 bytes, for ES256; 32 bytes for Ed25519, or
-    EdDSA, its former name; else the RSA modulus, big-endian, whose exponent is 65,537.
+    Attributes:
+        key_id: The `kid` in the token header.
+        algorithm: The only algorithm that the key may be used with (RFC 7518, RFC 9864).
+        key: For ES256, the P-256 point x ‖ y (64 bytes). For Ed25519, formerly called EdDSA, 32
+            bytes. Otherwise the big-endian RSA modulus; the exponent is 65,537.
     """
 
     key_id: Annotated[str, Meta(max_length=200)]
@@ -49,9 +52,10 @@ class IssuerKey(Format, frozen=True):
 
 
 class Portal(Format, frozen=True):
-    """A department where people can see the uses of their data.
+    """A department that runs a portal where data subjects can view their access log.
 
-    client_id: the name of its portal at the issuer, which each sign-in for it has as `aud`.
+    Attributes:
+        client_id: The portal's OAuth client id, which its ID tokens have as `aud`.
     """
 
     department: Identifier
@@ -59,14 +63,20 @@ class Portal(Format, frozen=True):
 
 
 class Issuer(Format, frozen=True):
-    """An OpenID Connect provider that signs people in.
+    """An OpenID Connect provider that authenticates data subjects.
 
-    url: `iss` in its tokens. keys: one at least. person_claim: the claim with the person's
-    identifier, as datasets have it; or a list, which begins with today's and goes on with former
-    ones. represented_claim: the same for the person whom she represents, such as her child; empty
-    if the issuer knows no representatives. represented_until_claim: until when she does, as `exp`
-    is written. A claim within another one is named by its path, as `represents.id`. portals: sorted
-    by department, each once.
+    A nested claim is specified by its path, such as `represents.id`.
+
+    Attributes:
+        url: The `iss` claim of its tokens.
+        keys: At least one key.
+        person_claim: The claim that contains the person's identifier as used in datasets, or a list
+            of the current identifier followed by former ones.
+        represented_claim: The same for a person whom the user represents, such as a child. Empty if
+            the issuer does not support representatives.
+        represented_until_claim: The claim that contains the end of the representation, in the
+            format of `exp`.
+        portals: One per department, sorted by department.
     """
 
     url: Annotated[str, Meta(min_length=9, max_length=200, pattern=r"\Ahttps://[!-~]+\Z")]
@@ -82,56 +92,58 @@ _ISSUERS: Decoder[tuple[Issuer, ...]] = Decoder(
 )
 
 
-def issuers(view: View) -> tuple[Issuer, ...]:
-    """Return the issuers in force, sorted by URL."""
+def get_issuers(view: View) -> tuple[Issuer, ...]:
+    """Return the trusted issuers, sorted by URL."""
     return read(view, ISSUERS, _ISSUERS) or ()
 
 
-def portals(view: View) -> frozenset[str]:
-    """Return the departments whose portals an issuer in force serves."""
-    return frozenset(each.department for known in issuers(view) for each in known.portals)
+def get_portal_departments(view: View) -> frozenset[str]:
+    """Return the departments that have a portal registered with a trusted issuer."""
+    return frozenset(portal.department for issuer in get_issuers(view) for portal in issuer.portals)
 
 
-def name(context: Context, issuer: Issuer) -> Refusal | None:
-    """Put an issuer in force, in place of the one with the same URL if there is one."""
-    fault = next(filter(None, map(_key_fault, issuer.keys)), None) or _fault(issuer)
-    if fault is not None:
-        return Refusal("invalid-issuer", fault)
-    for each in issuer.portals:
-        if member(context.state, each.department) is None:
-            return Refusal("unknown-department", each.department)
-    known = issuers(context.state)
-    if issuer in known:
-        return Refusal("nothing-to-change", f"{issuer.url} is named with these keys")
-    others = [each for each in known if each.url != issuer.url]
+def add_issuer(context: Context, issuer: Issuer) -> Refusal | None:
+    """Add an issuer, replacing any existing one with the same URL."""
+    problem = next(filter(None, map(_find_key_error, issuer.keys)), None) or _find_issuer_error(
+        issuer
+    )
+    if problem is not None:
+        return Refusal("invalid-issuer", problem)
+    for entry in issuer.portals:
+        if get_member(context.state, entry.department) is None:
+            return Refusal("unknown-department", entry.department)
+    current = get_issuers(context.state)
+    if issuer in current:
+        return Refusal("nothing-to-change", f"{issuer.url} is already registered with these keys")
+    others = [entry for entry in current if entry.url != issuer.url]
     if len(others) >= ISSUERS_MAX:
-        return Refusal("limit-reached", f"{ISSUERS_MAX} issuers are in force")
-    _put(context, [*others, issuer])
+        return Refusal("limit-reached", f"there are already {ISSUERS_MAX} issuers")
+    _put_issuers(context, [*others, issuer])
     return None
 
 
-def end(context: Context, url: str) -> Refusal | None:
-    """End an issuer. Nobody who signed in there gets an answer from now on."""
-    known = issuers(context.state)
-    left = [each for each in known if each.url != url]
-    if len(left) == len(known):
+def remove_issuer(context: Context, url: str) -> Refusal | None:
+    """Remove an issuer. Its ID tokens are rejected from now on."""
+    current = get_issuers(context.state)
+    remaining = [issuer for issuer in current if issuer.url != url]
+    if len(remaining) == len(current):
         return Refusal("unknown-issuer", url)
-    _put(context, left)
+    _put_issuers(context, remaining)
     return None
 
 
-def _put(context: Context, known: list[Issuer]) -> None:
-    context.state.put(ISSUERS, encode(tuple(sorted(known, key=lambda each: each.url))))
+def _put_issuers(context: Context, trusted: list[Issuer]) -> None:
+    context.state.put(ISSUERS, encode(tuple(sorted(trusted, key=lambda issuer: issuer.url))))
 
 
-def _fault(issuer: Issuer) -> str | None:
-    names = [each.department for each in issuer.portals]
+def _find_issuer_error(issuer: Issuer) -> str | None:
+    names = [entry.department for entry in issuer.portals]
     if names != sorted(set(names)):
-        return "the portals are not sorted by department, each once"
-    if len({each.key_id for each in issuer.keys}) < len(issuer.keys):
+        return "the portals must be sorted by department, with one per department"
+    if len({entry.key_id for entry in issuer.keys}) < len(issuer.keys):
         return "two keys have the same id"
     if bool(issuer.represented_claim) != bool(issuer.represented_until_claim):
-        return "represented_claim and represented_until_claim are both named, or neither is"
+        return "represented_claim and represented_until_claim must be given together"
     return None
 
 
@@ -141,52 +153,54 @@ _P = 2**256 - 2**224 + 2**192 + 2**96 - 1
 _B = 0x5AC635D8AA3A93E7B3EBBD55769886BC651D06B0CC53B0F63BCE3C3E27D2604B
 
 
-def _key_fault(known: IssuerKey) -> str | None:
-    """Explain why a key is none of its algorithm, or return None."""
-    key, which = known.key, f"key {known.key_id!r}"
-    if known.algorithm in ("Ed25519", "EdDSA"):
+def _find_key_error(issuer_key: IssuerKey) -> str | None:
+    """Describe why a key is invalid for its algorithm, or return None."""
+    key, label = issuer_key.key, f"key {issuer_key.key_id!r}"
+    if issuer_key.algorithm in ("Ed25519", "EdDSA"):
         try:
             check_public_key(key)
         except BadKey as error:
-            return f"{which}: {error}"
+            return f"{label}: {error}"
         return None
-    if known.algorithm == "ES256":
+    if issuer_key.algorithm == "ES256":
         x, y = int.from_bytes(key[:32], "big"), int.from_bytes(key[32:], "big")
         if len(key) == 64 and max(x, y) < _P and (y * y - x**3 + 3 * x - _B) % _P == 0:
             return None
-        return f"{which} is no point on the curve P-256"
+        return f"{label} is not a point on the curve P-256"
     if len(key) in RSA_BYTES and key[0] >= 0x80 and key[-1] & 1:
         return None
-    return f"{which} is no RSA modulus of 2,048 to 4,096 bits"
+    return f"{label} is not an RSA modulus of 2,048 to 4,096 bits"
 
 
-def read_issuer(values: Mapping[str, Any]) -> Issuer:
-    """Read an issuer from plain values by name. keys: a JWK set, as the issuer publishes it.
+def issuer_from_json(values: Mapping[str, Any]) -> Issuer:
+    """Build an issuer from its JSON form, in which `keys` is the issuer's published JWK set.
 
-    Raises Malformed for a key that is none of these kinds.
+    Raises:
+        Malformed: A key is invalid or of an unsupported type.
     """
-    portals = [Portal(each["department"], each["client_id"]) for each in values["portals"]]
-    keys = [each for each in values["keys"]["keys"] if each.get("use", "sig") == "sig"]
+    portals = [Portal(entry["department"], entry["client_id"]) for entry in values["portals"]]
+    keys = [entry for entry in values["keys"]["keys"] if entry.get("use", "sig") == "sig"]
     return Issuer(
         values["url"],
-        tuple(map(_read_key, keys)),
+        tuple(map(_parse_jwk, keys)),
         values["person_claim"],
         values["represented_claim"],
         values["represented_until_claim"],
-        tuple(sorted(portals, key=lambda each: each.department)),
+        tuple(sorted(portals, key=lambda entry: entry.department)),
     )
 
 
-def issuer_values(issuer: Issuer) -> dict[str, Any]:
-    """Return an issuer as plain values, which `read_issuer` reads."""
+def issuer_to_json(issuer: Issuer) -> dict[str, Any]:
+    """Convert an issuer to its JSON form. The inverse of `issuer_from_json`."""
     return {
         "url": issuer.url,
-        "keys": {"keys": [as_jwk(each) for each in issuer.keys]},
+        "keys": {"keys": [to_jwk(entry) for entry in issuer.keys]},
         "person_claim": issuer.person_claim,
         "represented_claim": issuer.represented_claim,
         "represented_until_claim": issuer.represented_until_claim,
         "portals": [
-            {"department": each.department, "client_id": each.client_id} for each in issuer.portals
+            {"department": entry.department, "client_id": entry.client_id}
+            for entry in issuer.portals
         ],
     }
 
@@ -198,29 +212,42 @@ _JWK: Mapping[Algorithm, tuple[str, str, str]] = {
     "RS256": ("RSA", "", "n"),
     "PS256": ("RSA", "", "n"),
 }
-"""Type and curve of each algorithm's JWK, and its members that are the key."""
+"""For each algorithm: the JWK key type, the curve, and the members that hold the key."""
 
 
-def _read_key(jwk: Mapping[str, Any]) -> IssuerKey:
-    key_id, form = str(jwk.get("kid", "")), (jwk.get("kty"), jwk.get("crv", ""))
-    fits = (each for each, known in _JWK.items() if known[:2] == form)
-    algorithm = next((each for each in fits if jwk.get("alg", each) == each), None)
+def _parse_jwk(jwk: Mapping[str, Any]) -> IssuerKey:
+    key_id, key_type = str(jwk.get("kid", "")), (jwk.get("kty"), jwk.get("crv", ""))
+    candidates = (candidate for candidate, spec in _JWK.items() if spec[:2] == key_type)
+    algorithm = next(
+        (candidate for candidate in candidates if jwk.get("alg", candidate) == candidate), None
+    )
     if algorithm is None or jwk.get("e", "AQAB") != "AQAB":
-        raise Malformed("issuer's key", f"{key_id!r} is for none of {', '.join(sorted(_JWK))}")
+        raise Malformed(
+            "issuer's key",
+            f"{key_id!r} uses none of the supported algorithms: {', '.join(sorted(_JWK))}",
+        )
     try:
         parts = [base64.urlsafe_b64decode(jwk[name] + "==") for name in _JWK[algorithm][2]]
     except (binascii.Error, KeyError, TypeError, ValueError):
-        raise Malformed("issuer's key", f"{key_id!r} is damaged") from None
+        raise Malformed("issuer's key", f"{key_id!r} is malformed") from None
     return IssuerKey(key_id, algorithm, b"".join(parts))
 
 
-def as_jwk(known: IssuerKey) -> dict[str, str]:
-    """Return a key as a JWK (RFC 7517)."""
-    key_type, curve, names = _JWK[known.algorithm]
-    size = len(known.key) // len(names)
+def to_jwk(issuer_key: IssuerKey) -> dict[str, str]:
+    """Convert a key to a JWK (RFC 7517)."""
+    key_type, curve, names = _JWK[issuer_key.algorithm]
+    size = len(issuer_key.key) // len(names)
     parts = {
-        each: base64.urlsafe_b64encode(known.key[at * size : (at + 1) * size]).decode().rstrip("=")
-        for at, each in enumerate(names)
+        name: base64.urlsafe_b64encode(issuer_key.key[index * size : (index + 1) * size])
+        .decode()
+        .rstrip("=")
+        for index, name in enumerate(names)
     }
-    more = {"crv": curve} if curve else {"e": "AQAB"}
-    return {"kty": key_type, "kid": known.key_id, "alg": known.algorithm, **more, **parts}
+    parameters = {"crv": curve} if curve else {"e": "AQAB"}
+    return {
+        "kty": key_type,
+        "kid": issuer_key.key_id,
+        "alg": issuer_key.algorithm,
+        **parameters,
+        **parts,
+    }

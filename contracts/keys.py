@@ -1,17 +1,19 @@
-"""Record keys that a department adds and revokes by itself, and the addresses of its nodes.
+"""Key rotation, key recovery and node address changes, which need no governance vote.
 
-Each time one of its present keys signs the record. Between the two records both keys are valid, so
-a rotation has an overlap. The new key signs too, which shows that the department holds its private
-half. The department cannot revoke its last key: that takes ballots.
+A department adds and revokes record keys with records signed by one of its active keys. Both keys
+are valid between the two records, so a rotation has an overlap. The new key also signs, as proof of
+possession. A department cannot revoke its last key; that requires a governance vote.
 
-A department without a node gives a key to another one, which *hosts* it. The host's node signs the
-department's exchanges and grants with that key. Only keys that the department keeps itself cast its
-ballots and change its keys. The host's key is replaced by the next one, and ends like all others.
+A department without a node delegates a key to a *host* department, whose node signs the hosted
+department's exchanges and grants with it. Only keys that the department holds itself can cast its
+ballots and manage its keys. A new host key replaces the previous one, and can be revoked like any
+other key.
 
-A department whose keys are lost, stolen or revoked recovers with its recovery key, also while it is
-suspended. The same record adds a new record key and revokes all others. So a thief of record keys
-can neither prevent it nor undo it. The department may be unable to sign a record, so another member
-hands that in. Without a recovery key it gets a record key only by an enrolment that ballots admit.
+A department whose keys are lost, stolen or revoked uses its recovery key, even while suspended. A
+single record adds a new record key and revokes all others, so an attacker with stolen record keys
+can neither block nor undo the recovery. Any member may submit that record, because the department
+may be unable to sign it. Without a recovery key, a new record key requires an enrolment approved by
+a governance vote.
 """
 
 from typing import Annotated
@@ -19,7 +21,7 @@ from typing import Annotated
 from msgspec import Meta
 from msgspec.structs import replace
 
-from contracts.consortium import member, node, out_of_force, record_key
+from contracts.consortium import check_department_active, get_member, get_node, get_record_key
 from contracts.membership import add_key, revoke_key
 from contracts.refusals import Refusal
 from contracts.state import NODES, Context, node_key, recovered_key
@@ -32,10 +34,12 @@ from ledger.types import Identifier, Natural, NodeId, PublicKey, Signature
 
 
 class KeyAdd(Format, frozen=True):
-    """Body of `key.add`. The author is the department that gets the key.
+    """Body of `key.add`. The author is the department that the key is added to.
 
-    signature: the new key's own, over the statement `record-key`. host: the department whose node
-    has the key and serves the author from now on; None if the author keeps the key itself.
+    Attributes:
+        signature: The new key's signature over the `record-key` statement.
+        host: The department whose node holds the key and serves the author from now on, or None if
+            the author holds the key itself.
     """
 
     key: RecordKey
@@ -46,9 +50,12 @@ class KeyAdd(Format, frozen=True):
 class KeyRecover(Format, frozen=True):
     """Body of `key.recover`. The author is any department.
 
-    department: gets the key in place of all its others. signed_ms: Unix time of the signatures,
-    after that of the department's recovery before. signature: the new key's own, over the statement
-    `key-recovery`. recovery_signature: by the department's recovery key, over the same.
+    Attributes:
+        department: The department whose keys are all replaced by `key`.
+        signed_ms: Unix time of the signatures. Must be later than that of the department's previous
+            recovery.
+        signature: The new key's signature over the `key-recovery` statement.
+        recovery_signature: The recovery key's signature over the same statement.
     """
 
     department: Identifier
@@ -61,7 +68,7 @@ class KeyRecover(Format, frozen=True):
 class KeyRevoke(Format, frozen=True):
     """Body of `key.revoke`.
 
-    The author is the key's department. The key may be the one that signs the record.
+    The author is the key's department. A key may sign its own revocation.
     """
 
     key: PublicKey
@@ -71,7 +78,8 @@ class KeyRevoke(Format, frozen=True):
 class NodeMove(Format, frozen=True):
     """Body of `node.move`. The author is the node's department.
 
-    rpc_address: host:port under which peers reach the node from now on.
+    Attributes:
+        rpc_address: The new host:port at which peers reach the node.
     """
 
     node_id: NodeId
@@ -79,45 +87,45 @@ class NodeMove(Format, frozen=True):
 
 
 def add(context: Context, body: KeyAdd) -> Refusal | None:
-    """Add a record key to its department."""
+    """Add a record key to the author's department."""
     name, key = context.department, body.key.key
     statement = record_key_statement(context.ledger_id, department=name, key=key)
-    return _add(context, name, body.key, statement, body.signature, host=body.host)
+    return _verify_and_add(context, name, body.key, statement, body.signature, host=body.host)
 
 
 def recover(context: Context, body: KeyRecover) -> Refusal | None:
-    """Replace all record keys of a department by a new one, with its recovery key."""
+    """Replace all of a department's record keys with a new one, authorized by its recovery key."""
     name = body.department
-    refusal = out_of_force(context.state, name)
+    refusal = check_department_active(context.state, name)
     if refusal is not None and refusal.code != "department-suspended":
         return refusal
-    owner = member(context.state, name)
+    owner = get_member(context.state, name)
     assert owner is not None
     recovery_key = owner.recovery_key
     if recovery_key is None:
         return Refusal("unknown-key", f"{name} has no recovery key")
-    new = body.key
+    new_key = body.key
     statement = key_recovery_statement(
         context.ledger_id,
         department=name,
-        key=new.key,
-        holder=new.holder,
+        key=new_key.key,
+        holder=new_key.holder,
         signed_ms=body.signed_ms,
     )
     if not verify(recovery_key, statement, body.recovery_signature):
         return Refusal("invalid-enrolment", f"the recovery key {recovery_key.hex()} did not sign")
-    refusal = _follow(context, name, body.signed_ms)
+    refusal = _advance_recovery_time(context, name, body.signed_ms)
     if refusal is not None:
         return refusal
     for key in (*owner.record_keys, *(() if owner.host is None else (owner.host.key,))):
         revoke_key(context, key)
-    return _add(context, name, new, statement, body.signature)
+    return _verify_and_add(context, name, new_key, statement, body.signature)
 
 
-def _follow(context: Context, name: str, signed_ms: int) -> Refusal | None:
-    """Make this the newest recovery of a department, unless a later one counts already.
+def _advance_recovery_time(context: Context, name: str, signed_ms: int) -> Refusal | None:
+    """Store the signing time of a recovery, or refuse it unless it is later than the previous one.
 
-    Otherwise an earlier one that was never handed in could undo this one, years later.
+    Otherwise an old recovery that was never submitted could undo a newer one years later.
     """
     ahead_ms = signed_ms - context.time_ms
     if ahead_ms > context.setting("record-skew-ms"):
@@ -129,47 +137,51 @@ def _follow(context: Context, name: str, signed_ms: int) -> Refusal | None:
     return None
 
 
-def _add(
+def _verify_and_add(
     context: Context,
     name: str,
-    new: RecordKey,
+    new_key: RecordKey,
     statement: bytes,
     signature: bytes,
     *,
     host: str | None = None,
 ) -> Refusal | None:
-    key = new.key
+    key = new_key.key
     try:
         check_public_key(key)
     except BadKey as error:
         return Refusal("invalid-enrolment", str(error))
     if not verify(key, statement, signature):
         return Refusal("invalid-enrolment", f"the new key {key.hex()} did not sign")
-    return add_key(context, name, key, new.holder, host=host)
+    return add_key(context, name, key, new_key.holder, host=host)
 
 
 def revoke(context: Context, body: KeyRevoke) -> Refusal | None:
     """Revoke one of the author's record keys."""
-    known = record_key(context.state, body.key)
-    if known is None or known.department != context.department:
+    key_state = get_record_key(context.state, body.key)
+    if key_state is None or key_state.department != context.department:
         return Refusal("unknown-key", f"{body.key.hex()} for {context.department}")
-    owner = member(context.state, context.department)
+    owner = get_member(context.state, context.department)
     assert owner is not None
     if owner.record_keys == (body.key,):
         return Refusal("last-key", body.key.hex())
     return revoke_key(context, body.key)
 
 
-def move(context: Context, body: NodeMove) -> Refusal | None:
-    """Change the address of a node in force."""
-    known = node(context.state, body.node_id)
-    if known is None or known.retired_height is not None or known.department != context.department:
+def move_node(context: Context, body: NodeMove) -> Refusal | None:
+    """Change the address of an active node."""
+    node_state = get_node(context.state, body.node_id)
+    if (
+        node_state is None
+        or node_state.retired_height is not None
+        or node_state.department != context.department
+    ):
         return Refusal("unknown-node", f"{body.node_id.hex()} of {context.department}")
-    if known.description.rpc_address == body.rpc_address:
+    if node_state.description.rpc_address == body.rpc_address:
         return Refusal("nothing-to-change", f"the node's address is {body.rpc_address}")
-    moved = replace(known.description, rpc_address=body.rpc_address)
-    context.state.put_value(node_key(body.node_id), replace(known, description=moved))
+    description = replace(node_state.description, rpc_address=body.rpc_address)
+    context.state.put_value(node_key(body.node_id), replace(node_state, description=description))
     roster = context.state.get(NODES)
     assert roster is not None
-    context.state.put(NODES, roster)  # members read all addresses anew after a block that writes it
+    context.state.put(NODES, roster)  # this write makes nodes reload all peer addresses
     return None

@@ -1,9 +1,9 @@
-"""The limits of a grant that contracts can check from record headers alone.
+"""Grant limits: the quotas, rate limit and hours that contracts enforce from record headers.
 
-Exchanges, rows and bytes count from the moment at which the grant's version came into force. Rows
-and bytes count as receipts round them up (`stepped`). The rate counts exchanges in windows that
-begin at multiples of their length since 1970. Hours are a part of the local day. The provider's
-node checks limits that need content, such as the number of distinct subjects.
+Quotas on exchanges, rows and bytes count from the time at which the grant version took effect. Rows
+and bytes are counted as rounded up in receipts (`round_up_count`). The rate limit uses fixed
+windows aligned to the Unix epoch. Hours are an interval of the local day. Limits that depend on the
+content, such as the number of distinct data subjects, are enforced by the provider's node.
 """
 
 from bisect import bisect_left
@@ -16,47 +16,46 @@ from contracts.refusals import Refusal
 from ledger.codec import Format
 from ledger.types import Natural
 
-# Steps to which receipts round up what they count, so that members learn little from sizes.
+# Receipts round their counts up to these buckets, so that sizes leak little to other members:
 #
-#     rows, persons   10, 20, 50, 100, 200, 500, 1,000 …
-#     bytes           10,000, 20,000, 50,000, 100,000 …
+#     rows, data subjects   10, 20, 50, 100, 200, 500, 1,000 …
+#     bytes                 10,000, 20,000, 50,000, 100,000 …
 #
-# A receipt for no rows has the same number as one for ten rows. Limits of grants count these
-# numbers too, so that every node counts alike. The true amount is never higher.
+# A receipt for no rows looks the same as one for ten rows. Quotas also count the rounded numbers,
+# so that all nodes agree. The true amount is never higher.
 
-ROWS_LEAST = 10
-"""The lowest step of rows, and of persons."""
+ROWS_MIN = 10
+"""The smallest bucket for rows and data subjects."""
 
-BYTES_LEAST = 10_000
-"""The lowest step of bytes."""
+BYTES_MIN = 10_000
+"""The smallest bucket for bytes."""
 
-_STEPS: tuple[int, ...] = tuple(
+_BUCKETS: tuple[int, ...] = tuple(
     int(digit + "0" * zeros) for zeros in range(1, 19) for digit in "125"
 )
-_FIRST_OF_BYTES, _LAST = _STEPS.index(BYTES_LEAST), len(_STEPS) - 1
+_FIRST_BYTES_BUCKET, _LAST_BUCKET = _BUCKETS.index(BYTES_MIN), len(_BUCKETS) - 1
 
 
-def stepped(number: int) -> int:
-    """Round a number of rows or persons up as receipts do. number: ≥ 0.
-
-    Returns 5 × 10¹⁸ at most.
-    """
-    return _STEPS[bisect_left(_STEPS, number, 0, _LAST)]
+def round_up_count(number: int) -> int:
+    """Round a non-negative number of rows or data subjects up to its bucket, at most 5 × 10¹⁸."""
+    return _BUCKETS[bisect_left(_BUCKETS, number, 0, _LAST_BUCKET)]
 
 
-def stepped_bytes(size_bytes: int) -> int:
-    """Round a size in bytes up as receipts do. size_bytes: ≥ 0. Returns 5 × 10¹⁸ at most."""
-    return _STEPS[bisect_left(_STEPS, size_bytes, _FIRST_OF_BYTES, _LAST)]
+def round_up_bytes(size_bytes: int) -> int:
+    """Round a non-negative size up to its bucket, at most 5 × 10¹⁸."""
+    return _BUCKETS[bisect_left(_BUCKETS, size_bytes, _FIRST_BYTES_BUCKET, _LAST_BUCKET)]
 
 
 RATE_WINDOW_MS_MAX = 31 * DAY_MS
-MINUTES_OF_DAY = 1_440
+MINUTES_PER_DAY = 1_440
 
 
 class Rate(Format, frozen=True):
-    """A limit of the exchanges in each window.
+    """A fixed-window rate limit on exchanges.
 
-    window_ms: windows begin at multiples of it since 1970.
+    Attributes:
+        exchanges: Maximum number of exchanges per window.
+        window_ms: The window length. Windows are aligned to the Unix epoch.
     """
 
     exchanges: Annotated[int, Meta(ge=1, le=10_000_000)]
@@ -64,52 +63,55 @@ class Rate(Format, frozen=True):
 
 
 class Hours(Format, frozen=True):
-    """The part of the local day in which exchanges may take place.
+    """The interval of the local day in which exchanges are allowed.
 
-    If it passes midnight, from_minute > until_minute.
+    If it spans midnight, from_minute > until_minute.
 
-    from_minute: the first minute. until_minute: the first minute after it.
+    Attributes:
+        from_minute: Start, in minutes after midnight, inclusive.
+        until_minute: End, in minutes after midnight, exclusive.
     """
 
-    from_minute: Annotated[int, Meta(ge=0, lt=MINUTES_OF_DAY)]
-    until_minute: Annotated[int, Meta(ge=1, le=MINUTES_OF_DAY)]
+    from_minute: Annotated[int, Meta(ge=0, lt=MINUTES_PER_DAY)]
+    until_minute: Annotated[int, Meta(ge=1, le=MINUTES_PER_DAY)]
     utc_offset: Offset
 
     @property
     def length(self) -> int:
-        """The number of minutes."""
-        return (self.until_minute - self.from_minute) % MINUTES_OF_DAY or MINUTES_OF_DAY
+        """The length of the interval in minutes."""
+        return (self.until_minute - self.from_minute) % MINUTES_PER_DAY or MINUTES_PER_DAY
 
-    def shared(self, other: "Hours") -> "Hours | str":
-        """Return the hours that both contain, or explain why they are not one part of the day."""
+    def intersect(self, other: "Hours") -> "Hours | str":
+        """Return the intersection with `other`, or a message if it is not a single interval."""
         if self.utc_offset != other.utc_offset:
-            return f"hours count in UTC{self.utc_offset}, not in UTC{other.utc_offset}"
-        if MINUTES_OF_DAY in (self.length, other.length):
-            return self if other.length == MINUTES_OF_DAY else other
-        ahead = (other.from_minute - self.from_minute) % MINUTES_OF_DAY
+            return f"the hours use UTC{self.utc_offset}, not UTC{other.utc_offset}"
+        if MINUTES_PER_DAY in (self.length, other.length):
+            return self if other.length == MINUTES_PER_DAY else other
+        shift = (other.from_minute - self.from_minute) % MINUTES_PER_DAY
         parts = [
             (max(0, start), min(self.length, start + other.length))
-            for start in (ahead - MINUTES_OF_DAY, ahead)
+            for start in (shift - MINUTES_PER_DAY, shift)
         ]
-        left = [(first, stop) for first, stop in parts if first < stop]
-        if len(left) != 1:
-            return f"{self} and {other} have {len(left) or 'no'} parts of the day in common"
-        [(first, stop)] = left
+        overlaps = [(first, stop) for first, stop in parts if first < stop]
+        if len(overlaps) != 1:
+            return f"{self} and {other} have {len(overlaps) or 'no'} intervals in common"
+        [(first, stop)] = overlaps
         return Hours(
-            (self.from_minute + first) % MINUTES_OF_DAY,
-            (self.from_minute + stop - 1) % MINUTES_OF_DAY + 1,
+            (self.from_minute + first) % MINUTES_PER_DAY,
+            (self.from_minute + stop - 1) % MINUTES_PER_DAY + 1,
             self.utc_offset,
         )
 
     def __str__(self) -> str:
-        """Return them for people, such as: from 08:00 until 17:30 (UTC+01:00)."""
+        """Format for display, for example: from 08:00 until 17:30 (UTC+01:00)."""
         start, end = (
-            f"{each // 60:02}:{each % 60:02}" for each in (self.from_minute, self.until_minute)
+            f"{minute // 60:02}:{minute % 60:02}"
+            for minute in (self.from_minute, self.until_minute)
         )
         return f"from {start} until {end} (UTC{self.utc_offset})"
 
-    def contain(self, time_ms: int) -> bool:
-        """Return True if the moment lies within these hours."""
+    def contains(self, time_ms: int) -> bool:
+        """Return True if a Unix timestamp is within these hours."""
         minute = (time_ms + offset_ms(self.utc_offset)) % DAY_MS // MINUTE_MS
         if self.from_minute < self.until_minute:
             return self.from_minute <= minute < self.until_minute
@@ -117,7 +119,7 @@ class Hours(Format, frozen=True):
 
 
 class Counts(Format, frozen=True):
-    """The numbers of exchanges, rows and bytes of content, as receipts state them."""
+    """Numbers of exchanges, rows and content bytes, as stated in receipts."""
 
     exchanges: Natural = 0
     rows: Natural = 0
@@ -132,7 +134,7 @@ class Counts(Format, frozen=True):
         )
 
     def minus(self, other: "Counts") -> "Counts":
-        """Return the difference, with 0 in place of each negative number."""
+        """Return the difference, with each component clamped at 0."""
         return Counts(
             max(0, self.exchanges - other.exchanges),
             max(0, self.rows - other.rows),
@@ -140,18 +142,21 @@ class Counts(Format, frozen=True):
         )
 
 
-SMALLEST = Counts(1, ROWS_LEAST, BYTES_LEAST)
-"""The least that one exchange counts, whatever its content."""
+EXCHANGE_USAGE_MIN = Counts(1, ROWS_MIN, BYTES_MIN)
+"""The minimum usage charged for one exchange, whatever its content."""
 
 
 class Limits(Format, frozen=True):
-    """The limits of one version of a grant while it is in force; 0 or None for no limit.
+    """The limits of one grant version. 0 or None means unlimited.
 
-    rows_max, size_bytes_max: of the numbers in receipts, in their steps (`stepped`). subjects_max:
-    distinct data subjects over the grant's life, also those whom a query names and nothing is found
-    about; the provider's node counts them, because a header names no persons. subjects_named:
-    whether every query must name its subjects, so that only their rows are returned; the provider's
-    node checks it.
+    Attributes:
+        rows_max: Quota on the rounded row counts in receipts (`round_up_count`).
+        size_bytes_max: Quota on the rounded sizes in receipts.
+        subjects_max: Quota on distinct data subjects over the grant's lifetime, including those
+            whom a query specifies without a match. Enforced by the provider's node, because record
+            headers do not identify data subjects.
+        subjects_named: Whether every query must specify its data subjects, so that only their rows
+            are returned. Enforced by the provider's node.
     """
 
     exchanges_max: Natural = 0
@@ -162,66 +167,69 @@ class Limits(Format, frozen=True):
     subjects_max: Natural = 0
     subjects_named: bool = False
 
-    def fault(self) -> str | None:
-        """Explain which limit contradicts itself. Returns None if none does."""
+    def find_error(self) -> str | None:
+        """Describe an invalid limit, or return None."""
         if self.hours is not None and self.hours.from_minute == self.hours.until_minute:
             return "the hours are empty"
         if self.hours is not None and self.hours.utc_offset == "-00:00":
-            return "the offset zero is spelled +00:00"
+            return "a zero offset must be written +00:00"
         return None
 
-    def shared(self, other: "Limits") -> "Limits | str":
-        """Return limits that allow what both allow, or explain why no limits can say that.
+    def intersect(self, other: "Limits") -> "Limits | str":
+        """Return limits that allow only what both allow, or a message if that cannot be expressed.
 
-        Rates need windows of one length, and hours one offset from UTC.
+        Rate limits must have the same window length, and hours the same UTC offset.
         """
         rate, hours = self.rate or other.rate, self.hours or other.hours
         if self.rate is not None and other.rate is not None:
             if self.rate.window_ms != other.rate.window_ms:
                 return (
-                    f"the rate counts in windows of {self.rate.window_ms} ms, "
-                    f"not of {other.rate.window_ms} ms"
+                    f"the rate limit uses windows of {self.rate.window_ms} ms, not "
+                    f"{other.rate.window_ms} ms"
                 )
-            rate = min(self.rate, other.rate, key=lambda each: each.exchanges)
+            rate = min(self.rate, other.rate, key=lambda limit: limit.exchanges)
         if self.hours is not None and other.hours is not None:
-            both = self.hours.shared(other.hours)
-            if isinstance(both, str):
-                return both
-            hours = both
+            intersection = self.hours.intersect(other.hours)
+            if isinstance(intersection, str):
+                return intersection
+            hours = intersection
         return Limits(
-            exchanges_max=_lower(self.exchanges_max, other.exchanges_max),
-            rows_max=_lower(self.rows_max, other.rows_max),
-            size_bytes_max=_lower(self.size_bytes_max, other.size_bytes_max),
+            exchanges_max=_stricter(self.exchanges_max, other.exchanges_max),
+            rows_max=_stricter(self.rows_max, other.rows_max),
+            size_bytes_max=_stricter(self.size_bytes_max, other.size_bytes_max),
             rate=rate,
             hours=hours,
-            subjects_max=_lower(self.subjects_max, other.subjects_max),
+            subjects_max=_stricter(self.subjects_max, other.subjects_max),
             subjects_named=self.subjects_named or other.subjects_named,
         )
 
-    def beyond(self, used: Counts, more: Counts, *, name: str) -> Refusal | None:
-        """Explain why `more` is too much after `used`.
+    def check_quotas(self, used: Counts, added: Counts, *, name: str) -> Refusal | None:
+        """Return a refusal if `used` plus `added` exceeds a quota.
 
-        Returns None if it is not. name: of the grant. The text names only the limit, because the
-        amounts depend on the data.
+        The message states only the quota, because the amounts would reveal something about the
+        data.
+
+        Args:
+            name: The abbreviated grant id, for the message.
         """
-        if self.exchanges_max and used.exchanges + more.exchanges > self.exchanges_max:
+        if self.exchanges_max and used.exchanges + added.exchanges > self.exchanges_max:
             return Refusal(
                 "exchanges-exhausted",
-                f"grant {name}… allows {self.exchanges_max} exchanges in all",
+                f"grant {name}… allows {self.exchanges_max} exchanges in total",
             )
-        if self.rows_max and used.rows + more.rows > self.rows_max:
+        if self.rows_max and used.rows + added.rows > self.rows_max:
             return Refusal(
                 "rows-exhausted",
-                f"grant {name}… allows {self.rows_max} rows in all",
+                f"grant {name}… allows {self.rows_max} rows in total",
             )
-        if self.size_bytes_max and used.size_bytes + more.size_bytes > self.size_bytes_max:
+        if self.size_bytes_max and used.size_bytes + added.size_bytes > self.size_bytes_max:
             return Refusal(
                 "bytes-exhausted",
-                f"grant {name}… allows {self.size_bytes_max} bytes in all",
+                f"grant {name}… allows {self.size_bytes_max} bytes in total",
             )
         return None
 
 
-def _lower(first: int, second: int) -> int:
-    """Return the lower of two limits. 0 is no limit."""
+def _stricter(first: int, second: int) -> int:
+    """Return the stricter of two limits, where 0 means unlimited."""
     return min(first, second) if first and second else first or second

@@ -1,15 +1,15 @@
-"""The actions that ballots decide, and their effects on the state.
+"""Governance actions and their effects on the state.
 
-`perform` checks an action against the present state and writes its changes. It runs when the action
-is proposed, only to find a refusal, and again when the last ballot decides it.
+`execute_action` validates an action against the current state and applies it. It runs twice: as a
+dry run when the action is proposed, and again when the deciding ballot is cast.
 
-Rules of every action:
+Every action preserves these invariants:
 
-1. A key is enrolled once, for one purpose, and never again, even after it was revoked.
-2. Every new key has signed its enrolment, and the enrolment names this ledger.
-3. Retired departments and nodes never come back. A new node has a new key.
-4. The target voters are nodes in force. There are `voters-min` to `voters-max` of them, and more
-   than may lie (`lying-voters`). The target does not change while the voters in force are joint.
+1. A key is enrolled only once and for one purpose. It cannot be reused, even after revocation.
+2. Every new key has signed its enrolment, and the enrolment is bound to this ledger.
+3. Retirement of departments and nodes is permanent. A new node has a new key.
+4. The target voters are active nodes. Their number is between `voters-min` and `voters-max`, and
+   greater than `byzantine-voters`. The target does not change during a joint configuration.
 """
 
 from collections.abc import Mapping
@@ -30,24 +30,24 @@ from contracts.consortium import (
     KeyState,
     Member,
     NodeState,
-    call_off_rules,
-    departing_nodes,
-    departments_in_force,
-    member,
-    node,
-    nodes,
-    out_of_force,
-    raise_rules,
-    record_key,
-    settings_under,
-    target_voters,
+    cancel_rules_upgrade,
+    check_department_active,
+    get_active_departments,
+    get_active_nodes,
+    get_departing_nodes,
+    get_member,
+    get_node,
+    get_record_key,
+    get_target_voters,
+    schedule_rules_upgrade,
+    settings_for_rules,
 )
-from contracts.issuers import Issuer, read_issuer
+from contracts.issuers import Issuer, issuer_from_json
 from contracts.refusals import Refusal
 from contracts.shared_documents import DocumentKind, adopt
 from contracts.state import (
+    ACTIVE_DEPARTMENTS,
     DEPARTING_NODES,
-    DEPARTMENTS_IN_FORCE,
     NODES,
     TARGET_VOTERS,
     Context,
@@ -57,10 +57,10 @@ from contracts.state import (
     record_key_key,
     setting_key,
 )
-from ledger.codec import Format, allowed, encode
+from ledger.codec import Format, check_rules_version, encode
 from ledger.errors import LedgerError
 from ledger.genesis import (
-    LYING_VOTERS,
+    BYZANTINE_VOTERS,
     EnrolledDepartment,
     SignedEnrolment,
     open_enrolment,
@@ -73,54 +73,57 @@ NodeIds = Annotated[tuple[NodeId, ...], Meta(max_length=NODES_MAX)]
 
 
 class AdmitDepartment(Format, frozen=True, tag=1):
-    """The admission of a department with its record keys and nodes. Its nodes are learners."""
+    """Action that admits a department with its record keys, and its nodes as learners."""
 
     enrolment: SignedEnrolment
 
 
 class SuspendDepartment(Format, frozen=True, tag=2):
-    """The suspension of a department.
+    """Action that suspends a department.
 
-    It may not vote, approve, request, release or receive until it is resumed. It may still refuse,
-    suspend and revoke grants.
+    Until it is resumed, it may not vote, approve or request grants, or release or receive data. It
+    may still refuse, suspend and revoke grants.
     """
 
     department: Identifier
 
 
 class ResumeDepartment(Format, frozen=True, tag=3):
-    """The end of a department's suspension."""
+    """Action that lifts a department's suspension."""
 
     department: Identifier
 
 
 class RetireDepartment(Format, frozen=True, tag=4):
-    """The final removal of a department and its nodes."""
+    """Action that permanently removes a department and its nodes."""
 
     department: Identifier
 
 
 class AdmitNode(Format, frozen=True, tag=5):
-    """The admission of a member's further nodes, as learners, with their record keys.
+    """Action that admits additional nodes of a member as learners, with their record keys.
 
-    enrolment: of the member, with these nodes and keys alone.
+    Attributes:
+        enrolment: The member's enrolment, containing only the new nodes and keys.
     """
 
     enrolment: SignedEnrolment
 
 
 class RetireNode(Format, frozen=True, tag=6):
-    """The final removal of a node, also from the target voters."""
+    """Action that permanently removes a node, including from the target voters."""
 
     node_id: NodeId
 
 
 class ReplaceNode(Format, frozen=True, tag=7):
-    """The final removal of a node, and the admission of a new one of the same department.
+    """Action that retires a node and admits a new one of the same department.
 
-    enrolment: of that department, with only the new node. votes: whether the new node takes the old
-    one's place among the target voters at once; if not, it is a learner, and the place is vacant.
-    Must be false if the old node has no such place.
+    Attributes:
+        enrolment: The department's enrolment, containing only the new node.
+        votes: Whether the new node immediately replaces the old one among the target voters.
+            Otherwise it joins as a learner and the seat stays vacant. Must be false if the old node
+            is not a target voter.
     """
 
     node_id: NodeId
@@ -129,10 +132,11 @@ class ReplaceNode(Format, frozen=True, tag=7):
 
 
 class ChangeVoters(Format, frozen=True, tag=8):
-    """A change of the target voters.
+    """Action that changes the target voters.
 
-    joining: learners that become target voters; sorted, no repeats. leaving: target voters that
-    become learners; sorted, no repeats.
+    Attributes:
+        joining: Learners to promote to target voters. Sorted and unique.
+        leaving: Target voters to demote to learners. Sorted and unique.
     """
 
     joining: NodeIds
@@ -140,22 +144,24 @@ class ChangeVoters(Format, frozen=True, tag=8):
 
 
 class RevokeKey(Format, frozen=True, tag=9):
-    """The revocation of a record key of any department."""
+    """Action that revokes a record key of any department."""
 
     key: PublicKey
 
 
 class ChangeSetting(Format, frozen=True, tag=10):
-    """A new value of a consortium setting, from the next record on."""
+    """Action that changes a consortium setting, effective from the next record."""
 
     name: Identifier
     value: Natural
 
 
 class AdoptDocument(Format, frozen=True, tag=11):
-    """The adoption of a document that a department published.
+    """Action that adopts a published calendar or vocabulary.
 
-    publisher: that department. document: SHA-256 of its newest document of this kind.
+    Attributes:
+        publisher: The department that published the document.
+        document: SHA-256 of its latest document of this kind.
     """
 
     kind: DocumentKind
@@ -163,27 +169,28 @@ class AdoptDocument(Format, frozen=True, tag=11):
     document: Hash
 
 
-class RaiseRules(Format, frozen=True, tag=12):
-    """The decision that later rules come into force (`contracts.consortium`).
+class UpgradeRules(Format, frozen=True, tag=12):
+    """Action that schedules or cancels an upgrade of the rules version (`contracts.consortium`).
 
-    number: one more than the rules in force. calls_off: whether these rules were decided, and are
-    not to come into force any more.
+    Attributes:
+        number: The current rules version plus one.
+        cancel: Whether to cancel the scheduled upgrade to this version.
     """
 
     later = (1,)
 
     number: Natural
-    calls_off: bool = False
+    cancel: bool = False
 
 
-class NameIssuer(Format, frozen=True, tag=13):
-    """The naming of a sign-in issuer, or the replacement of its keys and portals."""
+class AddIssuer(Format, frozen=True, tag=13):
+    """Action that adds a sign-in issuer, or replaces its keys and portals."""
 
     issuer: Issuer
 
 
-class EndIssuer(Format, frozen=True, tag=14):
-    """The end of a sign-in issuer."""
+class RemoveIssuer(Format, frozen=True, tag=14):
+    """Action that removes a sign-in issuer."""
 
     url: Annotated[str, Meta(max_length=200)]
 
@@ -200,18 +207,19 @@ Action = (
     | RevokeKey
     | ChangeSetting
     | AdoptDocument
-    | RaiseRules
-    | NameIssuer
-    | EndIssuer
+    | UpgradeRules
+    | AddIssuer
+    | RemoveIssuer
 )
 
 
 @dataclass(frozen=True, slots=True)
 class ActionRule:
-    """The rule of an action.
+    """The public name and the voting threshold of an action type.
 
-    name: for people and programs. threshold: the setting with the percentage of ballots that
-    decides.
+    Attributes:
+        name: The name used in the HTTP API and on the command line.
+        threshold: The name of the setting that holds the percentage which approvals must exceed.
     """
 
     name: str
@@ -219,48 +227,52 @@ class ActionRule:
 
 
 ACTIONS: dict[type[Action], ActionRule] = {
-    AdmitDepartment: ActionRule("admit-department", "department-ballots-percent"),
-    SuspendDepartment: ActionRule("suspend-department", "department-ballots-percent"),
-    ResumeDepartment: ActionRule("resume-department", "department-ballots-percent"),
-    RetireDepartment: ActionRule("retire-department", "department-ballots-percent"),
-    AdmitNode: ActionRule("admit-node", "node-ballots-percent"),
-    RetireNode: ActionRule("retire-node", "node-ballots-percent"),
-    ReplaceNode: ActionRule("replace-node", "node-ballots-percent"),
-    ChangeVoters: ActionRule("change-voters", "node-ballots-percent"),
-    RevokeKey: ActionRule("revoke-key", "key-ballots-percent"),
-    ChangeSetting: ActionRule("change-setting", "setting-ballots-percent"),
-    AdoptDocument: ActionRule("adopt-document", "setting-ballots-percent"),
-    RaiseRules: ActionRule("raise-rules", "setting-ballots-percent"),
-    NameIssuer: ActionRule("name-issuer", "key-ballots-percent"),
-    EndIssuer: ActionRule("end-issuer", "key-ballots-percent"),
+    AdmitDepartment: ActionRule("admit-department", "department-threshold-percent"),
+    SuspendDepartment: ActionRule("suspend-department", "department-threshold-percent"),
+    ResumeDepartment: ActionRule("resume-department", "department-threshold-percent"),
+    RetireDepartment: ActionRule("retire-department", "department-threshold-percent"),
+    AdmitNode: ActionRule("admit-node", "node-threshold-percent"),
+    RetireNode: ActionRule("retire-node", "node-threshold-percent"),
+    ReplaceNode: ActionRule("replace-node", "node-threshold-percent"),
+    ChangeVoters: ActionRule("change-voters", "node-threshold-percent"),
+    RevokeKey: ActionRule("revoke-key", "key-threshold-percent"),
+    ChangeSetting: ActionRule("change-setting", "setting-threshold-percent"),
+    AdoptDocument: ActionRule("adopt-document", "setting-threshold-percent"),
+    UpgradeRules: ActionRule("upgrade-rules", "setting-threshold-percent"),
+    AddIssuer: ActionRule("add-issuer", "key-threshold-percent"),
+    RemoveIssuer: ActionRule("remove-issuer", "key-threshold-percent"),
 }
-"""Every action that ballots decide."""
+"""All governance actions."""
 
 
-def read_action(values: Mapping[str, Any]) -> Action:
-    """Read an action from plain values by name, as `POST /v1/proposals` has them.
+def action_from_json(values: Mapping[str, Any]) -> Action:
+    """Build an action from its JSON form, as sent to `POST /v1/proposals`.
 
-    Ids and keys are hexadecimal, and an enrolment is the content of its file. Raises a LedgerError
-    if the enrolment or an issuer's key cannot be read.
+    Ids and keys are hexadecimal, and an enrolment is given as the content of its file.
+
+    Raises:
+        LedgerError: The enrolment or an issuer's key is invalid.
     """
-    form = next(form for form, rule in ACTIONS.items() if rule.name == values["action"])
-    return form(*(_read_part(name, values[name]) for name in form.__struct_fields__))
+    action_type = next(
+        action_type for action_type, rule in ACTIONS.items() if rule.name == values["action"]
+    )
+    return action_type(
+        *(_parse_field(name, values[name]) for name in action_type.__struct_fields__)
+    )
 
 
-def _read_part(name: str, value: Any) -> Any:
+def _parse_field(name: str, value: Any) -> Any:
     if name == "enrolment":
         return parse_enrolment_file(msgspec.json.encode(value)).signed()
     if name == "issuer":
-        return read_issuer(value)
+        return issuer_from_json(value)
     if name in ("joining", "leaving"):
-        return tuple(sorted({bytes.fromhex(each) for each in value}))
-    if name == "holders":
-        return tuple(sorted(set(value)))
+        return tuple(sorted({bytes.fromhex(node_id) for node_id in value}))
     return bytes.fromhex(value) if name in ("node_id", "key", "document") else value
 
 
-def perform(context: Context, action: Action) -> Refusal | None:
-    """Carry out an action on the state. Returns the refusal if it is not possible now."""
+def execute_action(context: Context, action: Action) -> Refusal | None:
+    """Apply an action to the state, or return a refusal if it is not currently possible."""
     match action:
         case AdmitDepartment():
             return _admit_department(context, action)
@@ -284,169 +296,169 @@ def perform(context: Context, action: Action) -> Refusal | None:
             return _change_setting(context, action)
         case AdoptDocument():
             return adopt(context, action.kind, action.publisher, action.document)
-        case RaiseRules():
-            decide = call_off_rules if action.calls_off else raise_rules
-            return decide(context, action.number)
-        case NameIssuer():
-            return issuers.name(context, action.issuer)
-        case EndIssuer():
-            return issuers.end(context, action.url)
+        case UpgradeRules():
+            handler = cancel_rules_upgrade if action.cancel else schedule_rules_upgrade
+            return handler(context, action.number)
+        case AddIssuer():
+            return issuers.add_issuer(context, action.issuer)
+        case RemoveIssuer():
+            return issuers.remove_issuer(context, action.url)
 
 
 # Departments.
 
 
 def _admit_department(context: Context, action: AdmitDepartment) -> Refusal | None:
-    enrolled = _enrolled(context, action.enrolment)
+    enrolled = _verify_enrolment(context, action.enrolment)
     if isinstance(enrolled, Refusal):
         return enrolled
     name = enrolled.department
-    if member(context.state, name) is not None:
+    if get_member(context.state, name) is not None:
         return Refusal("department-exists", name)
-    if len(departments_in_force(context.state)) >= DEPARTMENTS_MAX:
-        return Refusal("limit-reached", f"{DEPARTMENTS_MAX} departments are in force")
+    if len(get_active_departments(context.state)) >= DEPARTMENTS_MAX:
+        return Refusal("limit-reached", f"there are already {DEPARTMENTS_MAX} active departments")
     _put_member(context, name, Member(enrolled.title, "active", (), (), context.height))
-    _set_in_force(context, name, in_force=True)
+    _set_active(context, name, active=True)
     return _enrol(context, enrolled)
 
 
 def _suspend(context: Context, name: str) -> Refusal | None:
-    known = _department(context, name)
-    if isinstance(known, Refusal):
-        return known
-    if known.status == "suspended":
+    current = _get_unretired_member(context, name)
+    if isinstance(current, Refusal):
+        return current
+    if current.status == "suspended":
         return Refusal("nothing-to-change", f"{name} is suspended")
-    if departments_in_force(context.state) == (name,):
+    if get_active_departments(context.state) == (name,):
         return Refusal("last-department", name)
-    changed = msgspec.structs.replace(known, status="suspended", changed_height=context.height)
+    changed = msgspec.structs.replace(current, status="suspended", changed_height=context.height)
     _put_member(context, name, changed)
-    _set_in_force(context, name, in_force=False)
+    _set_active(context, name, active=False)
     return None
 
 
 def _resume(context: Context, name: str) -> Refusal | None:
-    known = _department(context, name)
-    if isinstance(known, Refusal):
-        return known
-    if known.status == "active":
+    current = _get_unretired_member(context, name)
+    if isinstance(current, Refusal):
+        return current
+    if current.status == "active":
         return Refusal("nothing-to-change", f"{name} is active")
-    if len(departments_in_force(context.state)) >= DEPARTMENTS_MAX:
-        return Refusal("limit-reached", f"{DEPARTMENTS_MAX} departments are in force")
-    changed = msgspec.structs.replace(known, status="active", changed_height=context.height)
+    if len(get_active_departments(context.state)) >= DEPARTMENTS_MAX:
+        return Refusal("limit-reached", f"there are already {DEPARTMENTS_MAX} active departments")
+    changed = msgspec.structs.replace(current, status="active", changed_height=context.height)
     _put_member(context, name, changed)
-    _set_in_force(context, name, in_force=True)
+    _set_active(context, name, active=True)
     return None
 
 
 def _retire_department(context: Context, name: str) -> Refusal | None:
-    known = _department(context, name)
-    if isinstance(known, Refusal):
-        return known
-    if departments_in_force(context.state) == (name,):
+    current = _get_unretired_member(context, name)
+    if isinstance(current, Refusal):
+        return current
+    if get_active_departments(context.state) == (name,):
         return Refusal("last-department", name)
-    refusal = _set_target(context, leaving=known.nodes)
+    refusal = _update_target_voters(context, leaving=current.nodes)
     if refusal is not None:
         return refusal
-    for node_id in known.nodes:
-        _retire(context, node_id)
-    left = _department(context, name)
-    assert isinstance(left, Member)
-    changed = msgspec.structs.replace(left, status="retired", changed_height=context.height)
+    for node_id in current.nodes:
+        _mark_node_retired(context, node_id)
+    updated = _get_unretired_member(context, name)
+    assert isinstance(updated, Member)
+    changed = msgspec.structs.replace(updated, status="retired", changed_height=context.height)
     _put_member(context, name, changed)
-    _set_in_force(context, name, in_force=False)
+    _set_active(context, name, active=False)
     return None
 
 
-def _department(context: Context, name: str) -> Member | Refusal:
+def _get_unretired_member(context: Context, name: str) -> Member | Refusal:
     """Return a department that is not retired, or a refusal."""
-    known = member(context.state, name)
-    if known is None:
+    current = get_member(context.state, name)
+    if current is None:
         return Refusal("unknown-department", name)
-    if known.status == "retired":
-        return Refusal("department-retired", f"{name} at height {known.changed_height}")
-    return known
+    if current.status == "retired":
+        return Refusal("department-retired", f"{name} at height {current.changed_height}")
+    return current
 
 
 def _put_member(context: Context, name: str, value: Member) -> None:
     context.state.put(department_key(name), encode(value))
 
 
-def _set_in_force(context: Context, name: str, *, in_force: bool) -> None:
-    names = set(departments_in_force(context.state)) - {name}
-    if in_force:
+def _set_active(context: Context, name: str, *, active: bool) -> None:
+    names = set(get_active_departments(context.state)) - {name}
+    if active:
         names.add(name)
-    context.state.put(DEPARTMENTS_IN_FORCE, encode(tuple(sorted(names))))
+    context.state.put(ACTIVE_DEPARTMENTS, encode(tuple(sorted(names))))
 
 
 # Nodes.
 
 
 def _admit_node(context: Context, action: AdmitNode) -> Refusal | None:
-    enrolled = _enrolled(context, action.enrolment)
+    enrolled = _verify_enrolment(context, action.enrolment)
     if isinstance(enrolled, Refusal):
         return enrolled
-    known = _department(context, enrolled.department)
-    if isinstance(known, Refusal):
-        return known
+    owner = _get_unretired_member(context, enrolled.department)
+    if isinstance(owner, Refusal):
+        return owner
     if not enrolled.nodes:
-        return Refusal("invalid-enrolment", "it brings no node")
+        return Refusal("invalid-enrolment", "it contains no node")
     return _enrol(context, enrolled)
 
 
 def _retire_node(context: Context, node_id: NodeId) -> Refusal | None:
-    known = _node(context, node_id)
-    if isinstance(known, Refusal):
-        return known
-    refusal = _set_target(context, leaving=(node_id,))
+    node_state = _get_active_node(context, node_id)
+    if isinstance(node_state, Refusal):
+        return node_state
+    refusal = _update_target_voters(context, leaving=(node_id,))
     if refusal is None:
-        _retire(context, node_id)
+        _mark_node_retired(context, node_id)
     return refusal
 
 
 def _replace_node(context: Context, action: ReplaceNode) -> Refusal | None:
-    known = _node(context, action.node_id)
-    if isinstance(known, Refusal):
-        return known
-    enrolled = _enrolled(context, action.enrolment)
+    node_state = _get_active_node(context, action.node_id)
+    if isinstance(node_state, Refusal):
+        return node_state
+    enrolled = _verify_enrolment(context, action.enrolment)
     if isinstance(enrolled, Refusal):
         return enrolled
-    if enrolled.department != known.department:
-        return Refusal("invalid-enrolment", f"the node is {known.department}'s")
+    if enrolled.department != node_state.department:
+        return Refusal("invalid-enrolment", f"the node belongs to {node_state.department}")
     if len(enrolled.nodes) != 1:
-        return Refusal("invalid-enrolment", "it does not bring exactly one node")
-    if action.votes and action.node_id not in target_voters(context.state):
+        return Refusal("invalid-enrolment", "it must contain exactly one node")
+    if action.votes and action.node_id not in get_target_voters(context.state):
         return Refusal("not-a-voter", action.node_id.hex())
     successor = enrolled.nodes[0].node_id
     joining = (successor,) if action.votes else ()
-    refusal = _set_target(context, joining=joining, leaving=(action.node_id,))
+    refusal = _update_target_voters(context, joining=joining, leaving=(action.node_id,))
     if refusal is not None:
         return refusal
-    _retire(context, action.node_id)
+    _mark_node_retired(context, action.node_id)
     return _enrol(context, enrolled)
 
 
-def _node(context: Context, node_id: NodeId) -> NodeState | Refusal:
+def _get_active_node(context: Context, node_id: NodeId) -> NodeState | Refusal:
     """Return a node that is not retired, or a refusal."""
-    known = node(context.state, node_id)
-    if known is None:
+    node_state = get_node(context.state, node_id)
+    if node_state is None:
         return Refusal("unknown-node", node_id.hex())
-    if known.retired_height is not None:
-        return Refusal("unknown-node", f"{node_id.hex()} retired at {known.retired_height}")
-    return known
+    if node_state.retired_height is not None:
+        return Refusal("unknown-node", f"{node_id.hex()} retired at {node_state.retired_height}")
+    return node_state
 
 
-def _retire(context: Context, node_id: NodeId) -> None:
-    known = _node(context, node_id)
-    assert isinstance(known, NodeState)
-    gone = msgspec.structs.replace(known, retired_height=context.height)
-    context.state.put(node_key(node_id), encode(gone))
-    owner = member(context.state, known.department)
+def _mark_node_retired(context: Context, node_id: NodeId) -> None:
+    node_state = _get_active_node(context, node_id)
+    assert isinstance(node_state, NodeState)
+    retired = msgspec.structs.replace(node_state, retired_height=context.height)
+    context.state.put(node_key(node_id), encode(retired))
+    owner = get_member(context.state, node_state.department)
     assert owner is not None
-    kept = tuple(each for each in owner.nodes if each != node_id)
-    _put_member(context, known.department, msgspec.structs.replace(owner, nodes=kept))
-    in_force = tuple(each for each in nodes(context.state) if each != node_id)
-    context.state.put(NODES, encode(in_force))
-    departing = (*departing_nodes(context.state), node_id)[-DEPARTING_MAX:]
+    remaining = tuple(other for other in owner.nodes if other != node_id)
+    _put_member(context, node_state.department, msgspec.structs.replace(owner, nodes=remaining))
+    active_nodes = tuple(other for other in get_active_nodes(context.state) if other != node_id)
+    context.state.put(NODES, encode(active_nodes))
+    departing = (*get_departing_nodes(context.state), node_id)[-DEPARTING_MAX:]
     context.state.put(DEPARTING_NODES, encode(departing))
 
 
@@ -454,40 +466,43 @@ def _retire(context: Context, node_id: NodeId) -> None:
 
 
 def _change_voters(context: Context, action: ChangeVoters) -> Refusal | None:
-    for listed in (action.joining, action.leaving):
-        if list(listed) != sorted(set(listed)):
+    for node_ids in (action.joining, action.leaving):
+        if list(node_ids) != sorted(set(node_ids)):
             return Refusal("invalid-voters", "the nodes are not sorted and unique")
-    target = target_voters(context.state)
-    in_force = nodes(context.state)
+    target = get_target_voters(context.state)
+    active_nodes = get_active_nodes(context.state)
     for node_id in action.joining:
-        if node_id not in in_force:
+        if node_id not in active_nodes:
             return Refusal("unknown-node", node_id.hex())
         if node_id in target:
-            return Refusal("nothing-to-change", f"{node_id.hex()} votes")
+            return Refusal("nothing-to-change", f"{node_id.hex()} is already a voter")
     for node_id in action.leaving:
         if node_id not in target:
             return Refusal("not-a-voter", node_id.hex())
     if not action.joining and not action.leaving:
-        return Refusal("nothing-to-change", "no node is named")
-    return _set_target(context, joining=action.joining, leaving=action.leaving)
+        return Refusal("nothing-to-change", "no node is specified")
+    return _update_target_voters(context, joining=action.joining, leaving=action.leaving)
 
 
-def _set_target(
+def _update_target_voters(
     context: Context, *, joining: tuple[NodeId, ...] = (), leaving: tuple[NodeId, ...] = ()
 ) -> Refusal | None:
-    """Add nodes to the target voters and remove others, if that changes them at all."""
-    before = target_voters(context.state)
+    """Add and remove target voters. Does nothing if the set would stay the same."""
+    before = get_target_voters(context.state)
     after = tuple(sorted({*before, *joining} - set(leaving)))
     if after == before:
         return None
     if context.voters.incoming:
-        return Refusal("voter-change-open", "the voters are joint; the change is under way")
-    least, most = context.setting("voters-min"), context.setting("voters-max")
-    if not least <= len(after) <= most:
-        return Refusal("invalid-voters", f"{len(after)} voters, {least} to {most} are allowed")
-    lying = context.setting(LYING_VOTERS)
-    if len(after) <= lying:
-        return Refusal("invalid-voters", f"{len(after)} voters, of whom genesis lets {lying} lie")
+        return Refusal("voter-change-in-progress", "the voters are in a joint configuration")
+    minimum, maximum = context.setting("voters-min"), context.setting("voters-max")
+    if not minimum <= len(after) <= maximum:
+        return Refusal("invalid-voters", f"{len(after)} voters, {minimum} to {maximum} are allowed")
+    byzantine = context.setting(BYZANTINE_VOTERS)
+    if len(after) <= byzantine:
+        return Refusal(
+            "invalid-voters",
+            f"{len(after)} voters cannot tolerate the {byzantine} Byzantine voters set in genesis",
+        )
     context.state.put(TARGET_VOTERS, encode(after))
     return None
 
@@ -496,55 +511,58 @@ def _set_target(
 
 
 def revoke_key(context: Context, key: PublicKey) -> Refusal | None:
-    """Revoke a record key from the next record on."""
-    known = record_key(context.state, key)
-    if known is None:
+    """Revoke a record key, effective from the next record."""
+    key_state = get_record_key(context.state, key)
+    if key_state is None:
         return Refusal("unknown-key", key.hex())
-    if known.revoked_height is not None:
-        return Refusal("nothing-to-change", f"revoked at height {known.revoked_height}")
-    revoked = msgspec.structs.replace(known, revoked_height=context.height)
+    if key_state.revoked_height is not None:
+        return Refusal("nothing-to-change", f"revoked at height {key_state.revoked_height}")
+    revoked = msgspec.structs.replace(key_state, revoked_height=context.height)
     context.state.put(record_key_key(key), encode(revoked))
-    owner = member(context.state, known.department)
+    owner = get_member(context.state, key_state.department)
     assert owner is not None
-    kept = tuple(each for each in owner.record_keys if each != key)
+    remaining = tuple(other for other in owner.record_keys if other != key)
     host = None if owner.host is None or owner.host.key == key else owner.host
-    changed = msgspec.structs.replace(owner, record_keys=kept, host=host)
-    _put_member(context, known.department, changed)
+    changed = msgspec.structs.replace(owner, record_keys=remaining, host=host)
+    _put_member(context, key_state.department, changed)
     return None
 
 
 def add_key(
     context: Context, name: str, key: PublicKey, holder: str, *, host: str | None = None
 ) -> Refusal | None:
-    """Add a record key to a department from the next record on.
+    """Add a record key to a department, effective from the next record.
 
-    The caller has checked who holds the key. host: the department that serves this one with it from
-    now on. The key takes the place of an earlier host's.
+    The caller must have verified the proof of possession.
+
+    Args:
+        host: The department that will hold the key and serve this one. The key replaces that of any
+            previous host.
     """
     refusal = _enrol_key(context, name, key)
     if refusal is not None:
         return refusal
-    owner = member(context.state, name)
+    owner = get_member(context.state, name)
     assert owner is not None
     if len(owner.record_keys) >= DEPARTMENT_KEYS_MAX:
         return Refusal("limit-reached", f"{name} has {DEPARTMENT_KEYS_MAX} record keys")
     context.state.put(record_key_key(key), encode(KeyState(name, holder, context.height)))
     if host is not None:
-        return _host(context, name, Host(host, key))
+        return _set_host(context, name, Host(host, key))
     keys = (*owner.record_keys, key)
     _put_member(context, name, msgspec.structs.replace(owner, record_keys=keys))
     return None
 
 
-def _host(context: Context, name: str, host: Host) -> Refusal | None:
-    """Let another department's nodes serve a department."""
-    serving = member(context.state, host.department)
-    if serving is None or not serving.nodes:
-        return Refusal("unknown-node", f"{host.department} has none that could serve {name}")
-    refusal = out_of_force(context.state, host.department)
+def _set_host(context: Context, name: str, host: Host) -> Refusal | None:
+    """Set a department's host, and revoke the previous host's key."""
+    host_member = get_member(context.state, host.department)
+    if host_member is None or not host_member.nodes:
+        return Refusal("unknown-node", f"{host.department} has no node to host {name}")
+    refusal = check_department_active(context.state, host.department)
     if refusal is not None:
         return refusal
-    owner = member(context.state, name)
+    owner = get_member(context.state, name)
     assert owner is not None
     if owner.host is not None:
         revoke_key(context, owner.host.key)
@@ -553,35 +571,37 @@ def _host(context: Context, name: str, host: Host) -> Refusal | None:
 
 
 def _change_setting(context: Context, action: ChangeSetting) -> Refusal | None:
-    rule = settings_under(context.rules).get(action.name)
+    rule = settings_for_rules(context.rules).get(action.name)
     if rule is None:
         return Refusal("invalid-setting", f"there is no setting {action.name}")
     if action.name == "rules":
-        return Refusal("invalid-setting", "propose `raise-rules` instead")
+        return Refusal("invalid-setting", "propose `upgrade-rules` instead")
     if rule.is_fixed:
-        return Refusal("invalid-setting", f"genesis fixed {action.name}; no ballots change it")
-    if not rule.least <= action.value <= rule.greatest:
+        return Refusal(
+            "invalid-setting", f"{action.name} is fixed by genesis and cannot be changed"
+        )
+    if not rule.minimum <= action.value <= rule.maximum:
         return Refusal(
             "invalid-setting",
-            f"{action.name} = {action.value} is not within {rule.least} … {rule.greatest}",
+            f"{action.name} = {action.value} is not within {rule.minimum} … {rule.maximum}",
         )
     if action.value == context.setting(action.name):
         return Refusal("nothing-to-change", f"{action.name} is {action.value}")
     context.state.put(setting_key(action.name), action.value.to_bytes(8, "big"))
     if context.setting("voters-min") > context.setting("voters-max"):
-        return Refusal("invalid-setting", "voters-min would be more than voters-max")
+        return Refusal("invalid-setting", "voters-min would be greater than voters-max")
     return None
 
 
 # Enrolments.
 
 
-def _enrolled(context: Context, signed: SignedEnrolment) -> EnrolledDepartment | Refusal:
-    """Return the department of an enrolment for this ledger that every key in it has signed."""
+def _verify_enrolment(context: Context, signed: SignedEnrolment) -> EnrolledDepartment | Refusal:
+    """Verify that an enrolment is for this ledger and signed by all its keys, and unpack it."""
     try:
         file = open_enrolment(signed)
         file.check()
-        allowed(file.enrolment, context.rules)
+        check_rules_version(file.enrolment, context.rules)
         for key in file.enrolment.department.keys():
             check_public_key(key)
     except LedgerError as error:
@@ -592,27 +612,27 @@ def _enrolled(context: Context, signed: SignedEnrolment) -> EnrolledDepartment |
 
 
 def _enrol(context: Context, enrolled: EnrolledDepartment) -> Refusal | None:
-    """Give a department in the state the title, keys and nodes of an enrolment."""
+    """Add an enrolment's title, keys and nodes to a department in the state."""
     name = enrolled.department
-    for record_key_ in enrolled.record_keys:
-        refusal = add_key(context, name, record_key_.key, record_key_.holder)
+    for new_key in enrolled.record_keys:
+        refusal = add_key(context, name, new_key.key, new_key.holder)
         if refusal is not None:
             return refusal
-    owner = member(context.state, name)
+    owner = get_member(context.state, name)
     assert owner is not None
     if len(owner.nodes) + len(enrolled.nodes) > DEPARTMENT_NODES_MAX:
         return Refusal("limit-reached", f"a department has at most {DEPARTMENT_NODES_MAX} nodes")
-    in_force = nodes(context.state)
-    added = tuple(described.node_id for described in enrolled.nodes)
-    if len(in_force) + len(added) > NODES_MAX:
+    active_nodes = get_active_nodes(context.state)
+    added = tuple(description.node_id for description in enrolled.nodes)
+    if len(active_nodes) + len(added) > NODES_MAX:
         return Refusal("limit-reached", f"a consortium has at most {NODES_MAX} nodes")
-    for described in enrolled.nodes:
-        for key in described.keys():
+    for description in enrolled.nodes:
+        for key in description.keys():
             refusal = _enrol_key(context, name, key)
             if refusal is not None:
                 return refusal
-        state = NodeState(name, described, context.height)
-        context.state.put(node_key(described.node_id), encode(state))
+        state = NodeState(name, description, context.height)
+        context.state.put(node_key(description.node_id), encode(state))
     recovery_key = enrolled.recovery_key
     if recovery_key is not None:
         refusal = _enrol_key(context, name, recovery_key)
@@ -625,14 +645,14 @@ def _enrol(context: Context, enrolled: EnrolledDepartment) -> Refusal | None:
         recovery_key=recovery_key or owner.recovery_key,
     )
     _put_member(context, name, changed)
-    context.state.put(NODES, encode(tuple(sorted(in_force + added))))
+    context.state.put(NODES, encode(tuple(sorted(active_nodes + added))))
     return None
 
 
 def _enrol_key(context: Context, name: str, key: PublicKey) -> Refusal | None:
-    """Mark a key as enrolled. Refuses a key that was enrolled before."""
-    where = enrolled_key(key)
-    if context.state.get(where) is not None:
+    """Mark a key as enrolled, or return a refusal if it has been enrolled before."""
+    state_key = enrolled_key(key)
+    if context.state.get(state_key) is not None:
         return Refusal("key-in-use", key.hex())
-    context.state.put(where, name.encode("ascii"))
+    context.state.put(state_key, name.encode("ascii"))
     return None

@@ -1,7 +1,7 @@
-"""The contract for each kind of record, and the format of the kind's body.
+"""The registry that maps each record kind to its contract and body format.
 
-Every version of a contract stays here. Each is in force since a number of the rules
-(`contracts.consortium`), until the next version of the same contract.
+All versions of a contract remain registered. Each applies from the rules version that introduced it
+(`contracts.consortium`) until the next version of the same contract.
 """
 
 from collections.abc import Callable, Mapping
@@ -33,56 +33,67 @@ from ledger.records import HEADER_BYTES_MAX
 
 @dataclass(frozen=True, slots=True)
 class Contract:
-    """The rules of one kind of record.
+    """The validation rules for one record kind.
 
-    attaches: the attachment that its record must have: "document", "items" or None.
-    while_suspended: True if a suspended department may use it, because it ends something or settles
-    an earlier exchange. by_host: True if the key of a department's host may sign it. tries_max:
-    limit of the records that a block judges for a department, None for kinds that cost little to
-    refuse. since: the rules that brought this version. before: the version until then, None if
-    there is none. The newest format also reads the bodies of earlier versions
-    (`ledger.codec.Format`). Under earlier rules, a body with newer parts is refused.
+    Attributes:
+        body: Decoder for the record body. The latest format also decodes the bodies of earlier
+            versions (`ledger.codec.Format`). A body that uses newer fields is refused under earlier
+            rules.
+        execute: Validates the body and updates the state, or returns a refusal.
+        attachment_type: The required attachment: "document", "items" or None.
+        while_suspended: Whether a suspended department may submit this kind, because it only ends
+            something or settles an earlier exchange.
+        by_host: Whether the key held by a department's host may sign this kind.
+        attempts_max: Maximum number of such records that one block evaluates per department, or
+            None for kinds that are cheap to refuse.
+        since: The rules version that introduced this version of the contract.
+        previous: The version of the contract before that, or None.
     """
 
     body: Decoder[Any]
-    judge: Callable[[Context, Any], Refusal | None]
-    attaches: str | None
+    execute: Callable[[Context, Any], Refusal | None]
+    attachment_type: str | None
     while_suspended: bool = False
     by_host: bool = True
-    tries_max: int | None = None
+    attempts_max: int | None = None
     since: int = 1
-    before: "Contract | None" = None
+    previous: "Contract | None" = None
 
 
 def _contract(
-    form: type,
-    judge: Callable[[Context, Any], Refusal | None],
-    attaches: str | None = None,
+    body_type: type,
+    execute: Callable[[Context, Any], Refusal | None],
+    attachment_type: str | None = None,
     *,
     while_suspended: bool = False,
     by_host: bool = True,
-    tries_max: int | None = None,
+    attempts_max: int | None = None,
 ) -> Contract:
-    body: Decoder[Any] = Decoder(form, what=form.__name__, bytes_max=HEADER_BYTES_MAX)
-    return Contract(body, judge, attaches, while_suspended, by_host, tries_max)
+    body: Decoder[Any] = Decoder(body_type, what=body_type.__name__, bytes_max=HEADER_BYTES_MAX)
+    return Contract(body, execute, attachment_type, while_suspended, by_host, attempts_max)
 
 
 CONTRACTS: Mapping[str, Contract] = {
     "consortium.propose": _contract(
-        governance.Propose, governance.propose, by_host=False, tries_max=governance.TRIES_MAX
+        governance.Propose, governance.propose, by_host=False, attempts_max=governance.ATTEMPTS_MAX
     ),
     "consortium.ballot": _contract(
-        governance.Ballot, governance.ballot, by_host=False, tries_max=governance.TRIES_MAX
+        governance.Ballot,
+        governance.cast_ballot,
+        by_host=False,
+        attempts_max=governance.ATTEMPTS_MAX,
     ),
     "consortium.withdraw": _contract(governance.Withdraw, governance.withdraw, by_host=False),
     "key.add": _contract(keys.KeyAdd, keys.add, by_host=False),
     "key.recover": _contract(keys.KeyRecover, keys.recover, while_suspended=True),
     "key.revoke": _contract(keys.KeyRevoke, keys.revoke, while_suspended=True, by_host=False),
     "node.supports": _contract(
-        consortium.NodeSupports, consortium.supports, while_suspended=True, by_host=False
+        consortium.NodeSupports, consortium.announce_support, while_suspended=True, by_host=False
     ),
-    "node.move": _contract(keys.NodeMove, keys.move, while_suspended=True, by_host=False),
-    "node.act": _contract(admin_events.AdminEvent, admin_events.note, while_suspended=True),
+    "node.move": _contract(keys.NodeMove, keys.move_node, while_suspended=True, by_host=False),
+    "node.admin-event": _contract(
+        admin_events.AdminEvent, admin_events.record_event, while_suspended=True
+    ),
     "document.publish": _contract(
         shared_documents.DocumentPublish, shared_documents.publish, "document"
     ),
@@ -113,20 +124,24 @@ CONTRACTS: Mapping[str, Contract] = {
     "emergency.start": _contract(emergencies.EmergencyStart, emergencies.start),
     "emergency.confirm": _contract(emergencies.EmergencyConfirm, emergencies.confirm),
     "emergency.review": _contract(emergencies.EmergencyReview, emergencies.review),
-    "question.ask": _contract(inquiries.QuestionAsk, inquiries.ask),
-    "question.answer": _contract(inquiries.QuestionAnswer, inquiries.answer, while_suspended=True),
+    "inquiry.open": _contract(inquiries.InquiryOpen, inquiries.open_inquiry),
+    "inquiry.reply": _contract(
+        inquiries.InquiryReply, inquiries.reply_to_inquiry, while_suspended=True
+    ),
     "subjects.key": _contract(subjects.SubjectsKey, subjects.begin_epoch),
     "subjects.index": _contract(
         usage_index.SubjectsIndex, usage_index.publish, while_suspended=True
     ),
     "subjects.recount": _contract(usage_index.SubjectsRecount, usage_index.recount),
-    "exchange.receipts": _contract(exchanges.Receipts, exchanges.receipts, "items"),
+    "exchange.receipts": _contract(exchanges.Receipts, exchanges.record_receipts, "items"),
     "exchange.acknowledgements": _contract(
-        exchanges.Acknowledgements, exchanges.acknowledgements, "items", while_suspended=True
+        exchanges.Acknowledgements, exchanges.record_acknowledgements, "items", while_suspended=True
     ),
     "exchange.denials": _contract(
-        exchanges.Denials, exchanges.denials, "items", while_suspended=True
+        exchanges.Denials, exchanges.record_denials, "items", while_suspended=True
     ),
-    "exchange.voids": _contract(exchanges.Voids, exchanges.voids, "items", while_suspended=True),
+    "exchange.voids": _contract(
+        exchanges.Voids, exchanges.record_voids, "items", while_suspended=True
+    ),
 }
-"""The newest contract of each kind."""
+"""The latest contract for each record kind."""

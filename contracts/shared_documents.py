@@ -1,8 +1,8 @@
-"""Documents of the whole consortium: its calendar and its vocabulary.
+"""Consortium-wide documents: the calendar and the vocabulary.
 
-Any department may publish a document. It is checked and becomes the department's candidate, until
-the department publishes the next one. A proposal (`contracts.membership.AdoptDocument`) puts a
-candidate in force. The state keeps only what contracts read: the calendar, or the terms' names.
+Any department may publish a document. Once validated, it is that department's candidate until it
+publishes another. A governance vote (`contracts.membership.AdoptDocument`) adopts a candidate. The
+state stores only what contracts need: the calendar, or the names of the vocabulary's terms.
 """
 
 from hashlib import sha256
@@ -10,9 +10,9 @@ from typing import Literal
 
 from contracts.calendars import parse_calendar
 from contracts.refusals import Refusal
-from contracts.state import Context, candidate_key, in_force_key
-from contracts.vocabularies import parse_vocabulary, terms_of
-from ledger.codec import Decoder, Format, allowed, encode
+from contracts.state import Context, adopted_document_key, candidate_key
+from contracts.vocabularies import parse_vocabulary, term_names
+from ledger.codec import Decoder, Format, check_rules_version, encode
 from ledger.errors import Malformed
 from ledger.records import DOCUMENT_BYTES_MAX
 from ledger.types import Hash, Identifier
@@ -30,9 +30,11 @@ class DocumentPublish(Format, frozen=True):
 
 
 class CandidateDocument(Format, frozen=True):
-    """A department's newest document of a kind.
+    """A department's latest published document of one kind.
 
-    document: SHA-256 of the document. content: the state value that it gets when it is adopted.
+    Attributes:
+        document: SHA-256 of the document.
+        content: The value to store in the state if it is adopted.
     """
 
     document: Hash
@@ -45,13 +47,15 @@ _CANDIDATE: Decoder[CandidateDocument] = Decoder(
 
 
 def publish(context: Context, body: DocumentPublish) -> Refusal | None:
-    """Make a document its department's candidate."""
-    assert context.document is not None, "the kind wants a document"
+    """Validate a document and store it as the author's candidate."""
+    assert context.document is not None, "this record kind requires a document"
     try:
         if body.kind == "calendar":
-            content = encode(allowed(parse_calendar(context.document), context.rules))
+            content = encode(check_rules_version(parse_calendar(context.document), context.rules))
         else:
-            content = encode(terms_of(allowed(parse_vocabulary(context.document), context.rules)))
+            content = encode(
+                term_names(check_rules_version(parse_vocabulary(context.document), context.rules))
+            )
     except Malformed as error:
         return Refusal("invalid-document", str(error))
     candidate = CandidateDocument(sha256(context.document).digest(), content)
@@ -62,12 +66,12 @@ def publish(context: Context, body: DocumentPublish) -> Refusal | None:
 def adopt(
     context: Context, kind: DocumentKind, publisher: Identifier, document: bytes
 ) -> Refusal | None:
-    """Put a candidate in force, if it is still the document that was proposed."""
+    """Adopt a department's candidate, provided that it is still the proposed document."""
     value = context.state.get(candidate_key(kind, publisher))
     candidate = None if value is None else _CANDIDATE.decode(value)
     if candidate is None or candidate.document != document:
-        return Refusal("unknown-document", f"{publisher} put forward no {kind} {document.hex()}")
-    if context.state.get(in_force_key(kind)) == candidate.content:
-        return Refusal("nothing-to-change", f"this {kind} is in force")
-    context.state.put(in_force_key(kind), candidate.content)
+        return Refusal("unknown-document", f"{publisher} has no candidate {kind} {document.hex()}")
+    if context.state.get(adopted_document_key(kind)) == candidate.content:
+        return Refusal("nothing-to-change", f"this {kind} is already adopted")
+    context.state.put(adopted_document_key(kind), candidate.content)
     return None

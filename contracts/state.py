@@ -1,7 +1,7 @@
-"""The state that contracts read and write: its keys, and the writes of a block's records.
+"""The ledger state: its key layout, and the overlay that buffers a block's writes.
 
-Every key begins with a word and a slash. The parts after it have a fixed length or exclude the
-slash, so each key has one meaning. Values are `ledger.codec` formats.
+Every key starts with a prefix that ends in a slash. The components after it either have a fixed
+length or cannot contain a slash, so keys are unambiguous. Values are `ledger.codec` formats.
 
 | key                                             | value                                   |
 |-------------------------------------------------|-----------------------------------------|
@@ -9,39 +9,39 @@ slash, so each key has one meaning. Values are `ledger.codec` formats.
 | `department/` name                              | Member                                  |
 | `key/` record key                               | KeyState                                |
 | `node/` node id                                 | NodeState                               |
-| `supports/` node id                             | newest rules that it knows, 8 bytes     |
+| `supports/` node id                             | supported rules version, 8 bytes        |
 | `enrolled/` key of any purpose                  | name of its department                  |
-| `recovered/` department                         | when its newest recovery was signed     |
+| `recovered/` department                         | signing time of its latest recovery     |
 | `roster/departments`                            | names of the active departments, sorted |
-| `roster/nodes`                                  | node ids in force, sorted               |
-| `roster/departing`                              | retired node ids, latest last           |
-| `roster/target`                                 | node ids of the target voters, sorted   |
-| `roster/issuers`                                | Issuers that sign people in, by URL     |
-| `rules/next`                                    | NextRules, once ballots decided some    |
+| `roster/nodes`                                  | ids of the active nodes, sorted         |
+| `roster/departing`                              | ids of retired nodes, oldest first      |
+| `roster/target`                                 | ids of the target voters, sorted        |
+| `roster/issuers`                                | trusted Issuers, sorted by URL          |
+| `rules/next`                                    | NextRules, once an upgrade is scheduled |
 | `proposal/` proposal id                         | Proposal                                |
 | `open/` name                                    | ids of its proposals that may be open   |
 | `dataset/` publisher `/` name                   | Dataset                                 |
 | `grant/` grant id                               | Grant                                   |
 | `subjects/` grant id, epoch, 8 bytes            | public key of the grant's subject tags  |
 | `index/` provider `/` until_ms, 8 bytes         | IndexState                              |
-| `newest-index/` provider                        | until_ms of its newest one, 8 bytes     |
+| `newest-index/` provider                        | until_ms of its latest index, 8 bytes   |
 | `policy/` publisher `/` dataset                 | Policy                                  |
 | `in-force/calendar`                             | Calendar, once one is adopted           |
-| `in-force/vocabulary`                           | Terms, once some are adopted            |
+| `in-force/vocabulary`                           | Terms, once a vocabulary is adopted     |
 | `candidate/` kind `/` department                | CandidateDocument                       |
-| `emergencies/` consumer                         | Unreviewed                              |
-| `question/` question id                         | QuestionState                           |
+| `emergencies/` consumer                         | UnreviewedEmergencies                   |
+| `question/` inquiry id                          | InquiryState                            |
 | `list/proposals`                                | ListHead of proposal ids                |
 | `list/datasets/` publisher                      | ListHead of names                       |
 | `list/grants/` publisher `/` dataset            | ListHead of grant ids                   |
 | `list/held/` consumer `/` publisher `/` dataset | ListHead of grant ids                   |
 | `list/emergencies`                              | ListHead of grant ids                   |
 | `list/indexes`                                  | ListHead of providers with an index     |
-| `list/questions`                                | ListHead of question ids                |
-| `list/questions/` department                    | the same, of those that it asked        |
+| `list/questions`                                | ListHead of inquiry ids                 |
+| `list/questions/` department                    | ListHead of the inquiries it opened     |
 
-Two lists have their heads in the grant's value, so that a grant is one key: `list/receipts/` and
-`list/acts/`, each with the grant's id.
+The heads of the lists `list/receipts/` and `list/acts/`, each followed by a grant id, are embedded
+in the grant's value, so that a grant occupies a single key.
 """
 
 from collections.abc import Iterable
@@ -56,17 +56,14 @@ from ledger.tree import EMPTY_LIST, ListHead, parse_list_head
 
 Value = TypeVar("Value")
 
-DECODED_MAX = 4_096
-"""Limit of the decoded values that the next block takes over.
+DECODE_CACHE_MAX = 4_096
+"""Maximum size of the decode cache passed on to the next block. A larger cache is cleared."""
 
-If there are more, it starts with none.
-"""
-
-STATE_READS_MAX = 1_024
-"""Limit of the state operations that one record may cause."""
+STATE_OPERATIONS_MAX = 1_024
+"""Maximum number of state operations per record."""
 
 
-DEPARTMENTS_IN_FORCE = b"roster/departments"
+ACTIVE_DEPARTMENTS = b"roster/departments"
 NODES = b"roster/nodes"
 DEPARTING_NODES = b"roster/departing"
 TARGET_VOTERS = b"roster/target"
@@ -83,11 +80,14 @@ class View(Protocol):
         """Return the value at `key`, or None."""
 
 
-class _Growing:
-    """A list to which a block appends. Its head is hashed only when it is needed.
+class _ListBuffer:
+    """Buffers a block's appends to one append-only list, and computes the list head lazily.
 
-    base: the head before the block. added: the block's items so far.
-    Invariant: `_head` is the head after the first `_hashed` of them.
+    Invariant: `_head` is the head after the first `_hashed` items of `added`.
+
+    Attributes:
+        base: The head before the block.
+        added: The items appended by the block so far.
     """
 
     __slots__ = ("_hashed", "_head", "added", "base")
@@ -104,67 +104,71 @@ class _Growing:
             self._hashed = len(self.added)
         return self._head
 
-    def take_back(self) -> None:
-        """Remove the newest item."""
+    def pop(self) -> None:
+        """Remove the last item."""
         self.added.pop()
         if self._hashed > len(self.added):
             self._head, self._hashed = self.base, 0
 
 
-class _Known(Enum):
-    """A marker for keys that are known to have no value. Copies of it are the same object."""
+class _Sentinel(Enum):
+    """Sentinel for a key that is cached as absent. An enum keeps its identity when copied."""
 
     ABSENT = "no value"
 
 
-_ABSENT = _Known.ABSENT
+_ABSENT = _Sentinel.ABSENT
 
 
 class Overlay:
-    """A block's writes over a view, one record after another.
+    """Buffers a block's writes on top of a view, with one transaction per record.
 
-    `begin` starts a record, and `keep` or `drop` ends it. items: (list key, number, item) appended
-    to growing lists, in order.
-    Invariants: `_decoded` has only decoded newest values, or the marker that there is none. The
-    lists in `_stale` have newer heads than `_writes` has.
+    `begin` starts a record's transaction, and `commit` or `rollback` ends it.
+
+    Invariants: `_decoded` contains only current values or the `_ABSENT` sentinel. The lists in
+    `_stale` have newer heads than those in `_writes`.
+
+    Attributes:
+        items: The (list key, index, item) tuples appended to lists, in order.
     """
 
     __slots__ = (
-        "_before",
+        "_committed_items",
         "_decoded",
-        "_growing",
-        "_kept_items",
+        "_lists",
         "_operations",
         "_stale",
+        "_undo",
         "_view",
         "_writes",
         "items",
     )
 
     def __init__(self, view: View, decoded: dict[bytes, Any] | None = None) -> None:
-        """Begin a block over `view`.
+        """Start a block on top of `view`.
 
-        decoded: values of the view that earlier overlays have decoded, by key, if all their writes
-        reached the view. This overlay adds its own.
+        Args:
+            decoded: A cache of decoded values by key, which this overlay extends. It may be shared
+                with earlier overlays only if all their writes have reached the view.
         """
         self._view = view
         self._writes: dict[bytes, bytes] = {}
         self.items: list[tuple[bytes, int, bytes]] = []
         self._decoded: dict[bytes, Any] = {} if decoded is None else decoded
-        if len(self._decoded) > DECODED_MAX:
+        if len(self._decoded) > DECODE_CACHE_MAX:
             self._decoded.clear()
-        self._before: dict[bytes, bytes | None] = {}
-        self._growing: dict[bytes, _Growing] = {}
-        self._stale: dict[bytes, _Growing] = {}
-        self._kept_items = 0
+        self._undo: dict[bytes, bytes | None] = {}
+        self._lists: dict[bytes, _ListBuffer] = {}
+        self._stale: dict[bytes, _ListBuffer] = {}
+        self._committed_items = 0
         self._operations = 0
 
     @property
     def writes(self) -> dict[bytes, bytes]:
-        """The written values by key, with the heads of lists."""
-        for list_key, growing in self._stale.items():
-            if growing.added:
-                head = self._decoded[list_key] = growing.head()
+        """The written values by key, including list heads."""
+        for list_key, buffer in self._stale.items():
+            if buffer.added:
+                head = self._decoded[list_key] = buffer.head()
                 self._writes[list_key] = encode(head)
             else:
                 self._decoded.pop(list_key, None)
@@ -173,110 +177,104 @@ class Overlay:
         return self._writes
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the newest value at `key`, or None."""
-        self._count()
+        """Return the current value at `key`, or None."""
+        self._count_operation()
         value = (self.writes if key in self._stale else self._writes).get(key)
         return self._view.get(key) if value is None else value
 
     def read(self, key: bytes, decoder: Decoder[Value]) -> Value | None:
-        """Return the newest value at `key`, decoded, or None.
-
-        decoder: always the same for a key.
-        """
-        known: Any = self._decoded.get(key)
-        if known is not None:
-            self._count()
-            return None if known is _ABSENT else known
+        """Return the decoded value at `key`, or None. A key must always use the same decoder."""
+        cached: Any = self._decoded.get(key)
+        if cached is not None:
+            self._count_operation()
+            return None if cached is _ABSENT else cached
         value = self.get(key)
-        known = self._decoded[key] = _ABSENT if value is None else decoder.decode(value)
-        return None if value is None else known
+        cached = self._decoded[key] = _ABSENT if value is None else decoder.decode(value)
+        return None if value is None else cached
 
-    def number(self, key: bytes) -> int | None:
-        """Return the newest value at `key` as an integer, or None."""
-        known: Any = self._decoded.get(key)
-        if known is not None:
-            self._count()
-            return None if known is _ABSENT else known
+    def read_int(self, key: bytes) -> int | None:
+        """Return the current value at `key` as an integer, or None."""
+        cached: Any = self._decoded.get(key)
+        if cached is not None:
+            self._count_operation()
+            return None if cached is _ABSENT else cached
         value = self.get(key)
-        known = self._decoded[key] = _ABSENT if value is None else int.from_bytes(value, "big")
-        return None if value is None else known
+        cached = self._decoded[key] = _ABSENT if value is None else int.from_bytes(value, "big")
+        return None if value is None else cached
 
     def put(self, key: bytes, value: bytes) -> None:
         """Set `key` to a value."""
-        if key not in self._before:
-            self._before[key] = self._writes.get(key)
+        if key not in self._undo:
+            self._undo[key] = self._writes.get(key)
         self._writes[key] = value
         self._decoded.pop(key, None)
 
     def put_value(self, key: bytes, value: Format) -> None:
-        """Set `key` to an encoded `value`, which `read` then returns without decoding it."""
+        """Encode and store `value`, and cache it so that `read` need not decode it."""
         self.put(key, encode(value))
         self._decoded[key] = value
 
     def append(self, list_key: bytes, items: Iterable[bytes]) -> None:
-        """Append items to the growing list whose head is at `list_key`.
-
-        `put` never sets that key.
-        """
-        growing = self._growing.get(list_key)
-        if growing is None:
-            growing = self._growing[list_key] = _Growing(self._head(list_key))
+        """Append items to the list whose head is at `list_key`. Never use `put` on that key."""
+        buffer = self._lists.get(list_key)
+        if buffer is None:
+            buffer = self._lists[list_key] = _ListBuffer(self._read_head(list_key))
         else:
-            self._count()
-        added, first = growing.added, growing.base.count
+            self._count_operation()
+        added, first = buffer.added, buffer.base.count
         for item in items:
             self.items.append((list_key, first + len(added), item))
             added.append(item)
-            self._stale[list_key] = growing
+            self._stale[list_key] = buffer
         self._decoded.pop(list_key, None)
 
-    def append_within(self, list_key: bytes, head: ListHead, item: bytes) -> ListHead:
-        """Append an item to a list whose head is part of another value. Returns the new head."""
-        self._count()
+    def append_embedded(self, list_key: bytes, head: ListHead, item: bytes) -> ListHead:
+        """Append an item to a list whose head is embedded in another value. Return the new head."""
+        self._count_operation()
         self.items.append((list_key, head.count, item))
         return head.append([item])
 
     def begin(self) -> None:
-        """Begin a record, and count its state operations from 0."""
+        """Start a record's transaction and reset the operation counter."""
         self._operations = 0
 
-    def keep(self) -> None:
-        """Keep the record's writes, because it is accepted."""
-        self._before.clear()
-        self._kept_items = len(self.items)
+    def commit(self) -> None:
+        """Keep the writes of an accepted record."""
+        self._undo.clear()
+        self._committed_items = len(self.items)
 
-    def drop(self) -> None:
-        """Undo the record's writes, because it is refused."""
-        for key, value in self._before.items():
+    def rollback(self) -> None:
+        """Undo the writes of a refused record."""
+        for key, value in self._undo.items():
             self._decoded.pop(key, None)
             if value is None:
                 del self._writes[key]
             else:
                 self._writes[key] = value
-        for list_key, _, _ in self.items[self._kept_items :]:
-            growing = self._growing.get(list_key)
-            if growing is not None:
-                growing.take_back()
-                self._stale[list_key] = growing
+        for list_key, _, _ in self.items[self._committed_items :]:
+            buffer = self._lists.get(list_key)
+            if buffer is not None:
+                buffer.pop()
+                self._stale[list_key] = buffer
                 self._decoded.pop(list_key, None)
-        del self.items[self._kept_items :]
-        self.keep()
+        del self.items[self._committed_items :]
+        self.commit()
 
-    def _count(self) -> None:
+    def _count_operation(self) -> None:
         self._operations += 1
-        assert self._operations <= STATE_READS_MAX, "a record causes too many state operations"
+        assert self._operations <= STATE_OPERATIONS_MAX, "a record causes too many state operations"
 
-    def _head(self, list_key: bytes) -> ListHead:
-        known = self._decoded.get(list_key)
-        if isinstance(known, ListHead):
-            self._count()
-            return known
+    def _read_head(self, list_key: bytes) -> ListHead:
+        cached = self._decoded.get(list_key)
+        if isinstance(cached, ListHead):
+            self._count_operation()
+            return cached
         stored = self.get(list_key)
         return EMPTY_LIST if stored is None else parse_list_head(stored)
 
 
 def read(view: View, key: bytes, decoder: Decoder[Value]) -> Value | None:
-    """Return a view's value at `key`, decoded, or None. decoder: always the same for a key."""
+    """Return the decoded value at `key`, or None. A key must always use the same decoder."""
     if isinstance(view, Overlay):
         return view.read(key, decoder)
     value = view.get(key)
@@ -304,17 +302,17 @@ def node_key(node_id: bytes) -> bytes:
 
 
 def supports_key(node_id: bytes) -> bytes:
-    """Return the key of the newest rules that a node knows."""
+    """Return the key of the latest rules version that a node supports."""
     return b"supports/" + node_id
 
 
 def enrolled_key(key: bytes) -> bytes:
-    """Return the key that marks a key of any purpose as enrolled. Each is enrolled at most once."""
+    """Return the state key that marks a public key as enrolled, which prevents its reuse."""
     return b"enrolled/" + key
 
 
 def recovered_key(name: str) -> bytes:
-    """Return the key of the time at which a department's newest recovery was signed: 8 bytes."""
+    """Return the key of the signing time (8 bytes) of a department's latest key recovery."""
     return b"recovered/" + name.encode("ascii")
 
 
@@ -324,7 +322,7 @@ def proposal_key(proposal_id: bytes) -> bytes:
 
 
 def open_proposals_key(department: str) -> bytes:
-    """Return the key of the proposals that a department may still have open."""
+    """Return the key of the ids of a department's proposals that may still be open."""
     return b"open/" + department.encode("ascii")
 
 
@@ -344,38 +342,38 @@ def grant_key(grant_id: bytes) -> bytes:
 
 
 def subjects_key(grant_id: bytes, epoch: int) -> bytes:
-    """Return the key of the public key of a grant's subject tags in an epoch."""
+    """Return the state key of the public key for a grant's subject tags in an epoch."""
     return b"subjects/" + grant_id + epoch.to_bytes(8, "big")
 
 
 def index_key(provider: str, until_ms: int) -> bytes:
-    """Return the key of a provider's index of uses up to a moment."""
+    """Return the key of a provider's usage index with the cutoff `until_ms`."""
     return f"index/{provider}/".encode("ascii") + until_ms.to_bytes(8, "big")
 
 
-def newest_index_key(provider: str) -> bytes:
-    """Return the key of the moment up to which a provider's newest index goes: 8 bytes."""
+def latest_index_key(provider: str) -> bytes:
+    """Return the key of the cutoff time (8 bytes) of a provider's latest usage index."""
     return b"newest-index/" + provider.encode("ascii")
 
 
-def in_force_key(kind: str) -> bytes:
-    """Return the key of the calendar, or of the vocabulary's terms, in force."""
+def adopted_document_key(kind: str) -> bytes:
+    """Return the key of the adopted calendar or vocabulary terms."""
     return f"in-force/{kind}".encode("ascii")
 
 
 def candidate_key(kind: str, department: str) -> bytes:
-    """Return the key of a department's newest document of a kind."""
+    """Return the key of a department's latest published document of a kind."""
     return f"candidate/{kind}/{department}".encode("ascii")
 
 
 def emergencies_key(consumer: str) -> bytes:
-    """Return the key of a department's emergencies that wait for their review."""
+    """Return the key of a department's emergencies that await review."""
     return f"emergencies/{consumer}".encode("ascii")
 
 
-def question_key(question_id: bytes) -> bytes:
-    """Return the key of a question."""
-    return b"question/" + question_id
+def inquiry_key(inquiry_id: bytes) -> bytes:
+    """Return the key of an inquiry."""
+    return b"question/" + inquiry_id
 
 
 def datasets_list(publisher: str) -> bytes:
@@ -388,18 +386,18 @@ def grants_list(publisher: str, name: str) -> bytes:
     return f"list/grants/{publisher}/{name}".encode("ascii")
 
 
-def held_list(consumer: str, publisher: str, name: str) -> bytes:
+def consumer_grants_list(consumer: str, publisher: str, name: str) -> bytes:
     """Return the key of the list of a consumer's grants on a dataset."""
     return f"list/held/{consumer}/{publisher}/{name}".encode("ascii")
 
 
 def receipts_list(grant_id: bytes) -> bytes:
-    """Return the name of the list of a grant's receipt lines. Its head is in the grant."""
+    """Return the key of the list of a grant's receipt lines. Its head is stored in the grant."""
     return b"list/receipts/" + grant_id
 
 
-def acts_list(grant_id: bytes) -> bytes:
-    """Return the name of the list of all acts on a grant, in order. Its head is in the grant."""
+def grant_events_list(grant_id: bytes) -> bytes:
+    """Return the key of the list of records that changed a grant. Its head is in the grant."""
     return b"list/acts/" + grant_id
 
 
@@ -408,26 +406,31 @@ def emergencies_list() -> bytes:
     return b"list/emergencies"
 
 
-def questions_list() -> bytes:
-    """Return the key of the list of all questions between departments."""
+def inquiries_list() -> bytes:
+    """Return the key of the list of all inquiries."""
     return b"list/questions"
 
 
-def asked_list(department: str) -> bytes:
-    """Return the key of the list of the questions that a department asked."""
+def opened_inquiries_list(department: str) -> bytes:
+    """Return the key of the list of inquiries that a department opened."""
     return f"list/questions/{department}".encode("ascii")
 
 
 class Context(msgspec.Struct, frozen=True, gc=False):
-    """The information that a contract gets to judge one record.
+    """Everything that a contract can access while it executes one record.
 
-    ledger_id: 32 bytes. voters: in force after the block's configuration step.
-    state: as just before the record; the contract writes to it.
-    department, record_id: the author, and the record's id (32 bytes).
-    created_ms: of the record, by its author's clock.
-    time_ms, height: of the block. rules: those in force in it (`contracts.consortium`).
-    document: the attached document, None if there is none. items: number of attached items; 0 if
-    none.
+    Attributes:
+        ledger_id: 32 bytes.
+        voters: The voters after the block's configuration change.
+        state: The state just before the record. The contract writes to it.
+        department: The record's author.
+        record_id: 32 bytes.
+        created_ms: The record's creation time, by the author's clock.
+        time_ms: The block time.
+        height: The block height.
+        rules: The rules version of the block (`contracts.consortium`).
+        document: The attached document, or None.
+        items: Number of attached items, or 0.
     """
 
     ledger_id: bytes
@@ -445,6 +448,6 @@ class Context(msgspec.Struct, frozen=True, gc=False):
 
     def setting(self, name: str) -> int:
         """Return a consortium setting's value. Genesis sets each of them."""
-        value = self.state.number(setting_key(name))
+        value = self.state.read_int(setting_key(name))
         assert value is not None, f"genesis sets {name}"
         return value

@@ -1,9 +1,10 @@
-"""The state machine: it executes an entry, accepts or refuses each record, and makes the block.
+"""The replicated state machine, which executes a log entry's records and builds the block.
 
     tip + entry ── checks ── contracts ── state ──> block, writes, next tip
 
-The result depends only on the tip, the state and the entry. Every record first passes general
-checks, cheapest first, and then its contract. Each check has its own refusal code.
+The result depends only on the tip, the state and the entry. Each record goes through the checks
+common to all kinds, cheapest first, and then through its contract. Each check has its own refusal
+code.
 """
 
 from collections.abc import Callable, Sequence
@@ -14,24 +15,24 @@ from typing import Any
 import msgspec
 
 from contracts.consortium import (
-    RULES_KNOWN,
+    RULES_SUPPORTED,
     SETTINGS,
-    RulesUnknown,
+    UnsupportedRules,
+    check_department_active,
     department_of_key,
     genesis_voters,
-    member,
-    out_of_force,
+    get_member,
+    get_setting,
     rules_at,
-    setting,
     voters_after,
 )
-from contracts.exchanges import announced_fault, lines_fault
+from contracts.exchanges import find_items_mismatch, find_reference_mismatch
 from contracts.refusals import Refusal
 from contracts.registry import CONTRACTS, Contract
 from contracts.state import Context, Overlay, View, setting_key
-from ledger.attachments import attached_fault, parse_items
+from ledger.attachments import attachment_error, parse_items
 from ledger.blocks import BlockHeader, Entry, VoterSets, block_hash
-from ledger.codec import Decoder, Format, allowed, encode
+from ledger.codec import Decoder, Format, check_rules_version, encode
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import Record, RecordHeader, parse_record
@@ -47,18 +48,20 @@ _CONTRACT_FAILURES = (
     TypeError,
     ValueError,
 )
-"""The exceptions that a bug in a contract raises.
+"""Exceptions that indicate a bug in a contract.
 
-Every replica meets them alike, so they refuse the record. A damaged store or lack of memory raises
-others, which must end the node instead.
+They occur identically on every replica, so it is safe to refuse the record. Other exceptions, such
+as those from a corrupt store or from running out of memory, must stop the node instead.
 """
 
 
 class Tip(Format, frozen=True):
-    """The end of the executed ledger, on which the next block builds.
+    """The last executed block, on which the next block builds.
 
-    time_ms: the block's. tree_hashes: the compact range over all leaves. voters: in force after the
-    block.
+    Attributes:
+        time_ms: The block time.
+        tree_hashes: The compact range over all leaves.
+        voters: The voters after the block.
     """
 
     height: Natural
@@ -71,7 +74,7 @@ class Tip(Format, frozen=True):
     voters: VoterSets
 
     def to_bytes(self) -> bytes:
-        """Return the tip as a store keeps it."""
+        """Encode the tip for storage."""
         return encode(self)
 
     def tree(self) -> CompactRange:
@@ -83,14 +86,14 @@ _TIP: Decoder[Tip] = Decoder(Tip, what="tip", bytes_max=64 * 1024)
 
 
 def parse_tip(data: bytes) -> Tip:
-    """Read a tip. Raises Malformed."""
+    """Decode a tip. Raises Malformed if it is invalid."""
     return _TIP.decode(data)
 
 
 def genesis_tip(genesis: GenesisFile, *, state_root: bytes) -> Tip:
     """Return the tip at height 0.
 
-    It has no leaf. The next block's previous hash is the ledger id.
+    The tree is empty, and the ledger id serves as the previous hash of the first block.
     """
     return Tip(
         height=0,
@@ -104,10 +107,11 @@ def genesis_tip(genesis: GenesisFile, *, state_root: bytes) -> Tip:
     )
 
 
-def continued_tip(before: Tip, genesis: GenesisFile, *, state_root: bytes) -> Tip:
-    """Return the tip at which a ledger begins that continues another one.
+def successor_tip(before: Tip, genesis: GenesisFile, *, state_root: bytes) -> Tip:
+    """Return the initial tip of a successor ledger.
 
-    before: the end of that one. Its leaves and heights stay; the terms begin anew.
+    `before` is the predecessor's final tip. Its leaves and height carry over, and terms restart at
+    0.
     """
     return msgspec.structs.replace(
         before,
@@ -120,7 +124,7 @@ def continued_tip(before: Tip, genesis: GenesisFile, *, state_root: bytes) -> Ti
 
 
 def tip_after(header: BlockHeader, header_bytes: bytes, tree: CompactRange) -> Tip:
-    """Return the tip after a block. tree: with all the block's leaves."""
+    """Return the tip after a block. `tree` must include all of the block's leaves."""
     return Tip(
         height=header.height,
         term=header.term,
@@ -134,35 +138,47 @@ def tip_after(header: BlockHeader, header_bytes: bytes, tree: CompactRange) -> T
 
 
 class Candidate(msgspec.Struct, frozen=True, gc=False):
-    """A record that is still to be judged.
+    """A record awaiting validation, with the results of checks done in advance.
 
-    record: None if the bytes are no record; `fault` then says why. signature_valid: True if the
-    signature is that of the header's key, by `ledger.signatures.verify`. leaf_hash: of its leaf,
-    None if it is still to be hashed. attached_fits: True if the attached bytes have no
-    `attachment_fault`; None if they are still to be compared.
+    Attributes:
+        record: None if the bytes could not be parsed.
+        parse_error: Why they could not be parsed, otherwise empty.
+        signature_valid: Whether the signature verifies under the header's key
+            (`ledger.signatures.verify`).
+        leaf_hash: The record's leaf hash, or None if not yet computed.
+        attachment_valid: Whether the attachment passed `find_attachment_error`, or None if not yet
+            checked.
     """
 
     record: Record | None
-    fault: str
+    parse_error: str
     signature_valid: bool
     leaf_hash: bytes | None = None
-    attached_fits: bool | None = None
+    attachment_valid: bool | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """A refused record, which is not in the ledger. record_id: None if its bytes are no record."""
+    """A record that was refused and is not on the ledger.
+
+    Attributes:
+        record_id: None if the record could not be parsed.
+    """
 
     record_id: bytes | None
     refusal: Refusal
 
 
 class ExecutedBlock(msgspec.Struct, frozen=True):
-    """The result of one entry.
+    """The result of executing one entry.
 
-    accepted: in order; their leaves start at `first_leaf_index`, and the header's leaf follows.
-    leaf_hashes: of all new leaves. writes: state values by key. pages: of the state tree by path.
-    list_items: (list key, number, item) appended to growing lists.
+    Attributes:
+        accepted: The accepted records in order. Their leaves start at `first_leaf_index` and are
+            followed by the header's leaf.
+        leaf_hashes: The hashes of all new leaves.
+        writes: The changed state values, by key.
+        pages: The changed state tree pages, by path.
+        list_items: The (list key, index, item) tuples appended to lists.
     """
 
     header: BlockHeader
@@ -182,46 +198,50 @@ class ExecutedBlock(msgspec.Struct, frozen=True):
         return Height(self.header.height)
 
 
-def candidate(raw: bytes) -> Candidate:
-    """Parse a record's bytes into a candidate whose signature is still to be checked."""
+def parse_candidate(raw: bytes) -> Candidate:
+    """Parse a record into a candidate, without verifying its signature."""
     try:
         return Candidate(parse_record(raw), "", signature_valid=False)
     except Malformed as error:
         return Candidate(None, str(error), signature_valid=False)
 
 
-def attachment_fault(record: Record, attached: bytes) -> str | None:
-    """Tell how attached bytes differ from a record's header and lines, or return None.
+def find_attachment_error(record: Record, attached: bytes) -> str | None:
+    """Describe how an attachment differs from its record's header and lines, or return None.
 
-    This takes some 50 ms for 10,000 items. The record's signature and its Merkle leaf cover only
-    the digest of these bytes.
+    Takes about 50 ms for 10,000 items. The record's signature and Merkle leaf cover only the
+    attachment's digest.
     """
-    announced = record.header.attached
-    if announced is None:
-        return "the header announces nothing"
-    fault = attached_fault(announced, attached)
-    if fault is not None or announced.form == "document" or announced.count == 1:
-        return fault
+    reference = record.header.attached
+    if reference is None:
+        return "the header declares no attachment"
+    problem = attachment_error(reference, attached)
+    if problem is not None or reference.form == "document" or reference.count == 1:
+        return problem
     contract = CONTRACTS.get(record.header.kind)
-    if contract is None or contract.attaches != "items":
-        return None  # which the contracts refuse
+    if contract is None or contract.attachment_type != "items":
+        return None  # refused later, during execution
     try:
         body: Any = contract.body.decode(bytes(record.header.body))
     except Malformed:
-        return None  # the contracts refuse this too
-    return lines_fault(body.lines, parse_items(attached)) if len(body.lines) > 1 else None
+        return None  # refused later, during execution
+    return find_items_mismatch(body.lines, parse_items(attached)) if len(body.lines) > 1 else None
 
 
-def contract_of(kind: str, *, rules: int) -> Contract | None:
-    """Return the contract of a kind of record under these rules, or None if there is none."""
+def get_contract(kind: str, *, rules: int) -> Contract | None:
+    """Return the contract for a record kind under a rules version, or None if there is none."""
     contract = CONTRACTS.get(kind)
     while contract is not None and contract.since > rules:
-        contract = contract.before
+        contract = contract.previous
     return contract
 
 
 class BlockExecution:
-    """The judgement of one block's records, in order. rules: those in force in the block."""
+    """Executes the records of one block in order.
+
+    Attributes:
+        rules: The rules version that applies to the block.
+    """
 
     def __init__(
         self,
@@ -233,34 +253,38 @@ class BlockExecution:
         voters: VoterSets,
         nonce_used: Callable[[bytes, bytes], bool],
         attachments_may_be_missing: bool = False,
-        attachments_judged: bool = False,
+        attachments_verified: bool = False,
         decoded: dict[bytes, Any] | None = None,
     ) -> None:
-        """Begin a block. voters: in force after the entry's step.
+        """Start executing a block.
 
-        nonce_used(key, nonce): returns True if an earlier block accepted a record with both.
-        attachments_judged: True if attachments were compared with their headers and lines before.
-        decoded: the dict given to the executions of all earlier blocks; None for a new one. A block
-        that is never written gets a copy.
+        Args:
+            voters: The voters after the entry's configuration change.
+            nonce_used: Given a key and a nonce, returns True if an earlier block accepted a record
+                with both (replay protection).
+            attachments_verified: Whether attachments were already checked against their headers and
+                lines.
+            decoded: The decode cache shared with the executions of all earlier blocks, or None for
+                a new one. Pass a copy if the block will not be persisted.
         """
         self._ledger_id = ledger_id
         self._time_ms = time_ms
         self._state = Overlay(view, decoded)
         self._nonce_used = nonce_used
-        self._lenient = attachments_may_be_missing
-        self._judged = attachments_judged
-        self._window_ms = setting(view, "record-window-ms")
-        self._skew_ms = setting(view, "record-skew-ms")
-        self._quota = setting(view, "records-per-block")
+        self._attachments_may_be_missing = attachments_may_be_missing
+        self._attachments_verified = attachments_verified
+        self._window_ms = get_setting(view, "record-window-ms")
+        self._skew_ms = get_setting(view, "record-skew-ms")
+        self._quota = get_setting(view, "records-per-block")
         self.rules = rules_at(view, voters, time_ms=time_ms)
-        before = setting(view, "rules")
-        if self.rules != before:
+        previous_rules = get_setting(view, "rules")
+        if self.rules != previous_rules:
             self._state.put(setting_key("rules"), self.rules.to_bytes(8, "big"))
             for name, rule in SETTINGS.items():
-                if before < rule.since <= self.rules:
+                if previous_rules < rule.since <= self.rules:
                     self._state.put(setting_key(name), rule.default.to_bytes(8, "big"))
-            self._state.keep()
-        self._context = partial(
+            self._state.commit()
+        self._build_context = partial(
             Context,
             ledger_id=ledger_id,
             voters=voters,
@@ -270,8 +294,8 @@ class BlockExecution:
             rules=self.rules,
         )
         self._nonces: set[tuple[bytes, bytes]] = set()
-        self._counts: dict[str, int] = {}
-        self._tries: dict[tuple[str, str], int] = {}
+        self._accepted_counts: dict[str, int] = {}
+        self._attempts: dict[tuple[str, str], int] = {}
 
     @property
     def writes(self) -> dict[bytes, bytes]:
@@ -280,80 +304,89 @@ class BlockExecution:
 
     @property
     def list_items(self) -> tuple[tuple[bytes, int, bytes], ...]:
-        """The items appended to growing lists so far."""
+        """The items appended to lists so far."""
         return tuple(self._state.items)
 
-    def judge(self, entry: Candidate) -> Refusal | None:
-        """Judge the next record. Applies its writes and returns None, or returns the refusal."""
-        record = entry.record
+    def execute_record(self, candidate: Candidate) -> Refusal | None:
+        """Validate the next record and apply its writes, or return a refusal."""
+        record = candidate.record
         if record is None:
-            return Refusal("malformed-record", entry.fault)
+            return Refusal("malformed-record", candidate.parse_error)
         header = record.header
         try:
-            allowed(header, self.rules)
+            check_rules_version(header, self.rules)
         except Malformed as error:
             return Refusal("malformed-record", str(error))
         self._state.begin()
-        author = member(self._state, header.department)
+        author = get_member(self._state, header.department)
         is_active = author is not None and author.status == "active"
-        standing = None if is_active else out_of_force(self._state, header.department)
-        refusal = self._envelope(record, standing, signature_valid=entry.signature_valid)
+        inactive = None if is_active else check_department_active(self._state, header.department)
+        refusal = self._check_envelope(record, inactive, signature_valid=candidate.signature_valid)
         if refusal is not None:
             return refusal
-        contract = contract_of(header.kind, rules=self.rules)
+        contract = get_contract(header.kind, rules=self.rules)
         if contract is None:
             return Refusal("unknown-kind", header.kind)
-        if standing is not None and not contract.while_suspended:
-            return standing
-        assert author is not None, "its key is in force"
+        if inactive is not None and not contract.while_suspended:
+            return inactive
+        assert author is not None, "its key is active"
         if author.host is not None and author.host.key == header.key:
-            hosts = self._hosts_key(header, author.host.department, by_host=contract.by_host)
-            if hosts is not None:
-                return hosts
-        if contract.tries_max is not None:
-            tries = self._tries.get((header.department, header.kind), 0)
-            if tries >= contract.tries_max:
-                return Refusal("quota-exceeded", f"{tries} records of this kind a block")
-            self._tries[header.department, header.kind] = tries + 1
+            host_refusal = self._check_host_key(
+                header, author.host.department, by_host=contract.by_host
+            )
+            if host_refusal is not None:
+                return host_refusal
+        if contract.attempts_max is not None:
+            attempts = self._attempts.get((header.department, header.kind), 0)
+            if attempts >= contract.attempts_max:
+                return Refusal(
+                    "quota-exceeded", f"at most {attempts} records of this kind per block"
+                )
+            self._attempts[header.department, header.kind] = attempts + 1
         try:
-            body = allowed(contract.body.decode(bytes(header.body)), self.rules)
+            body = check_rules_version(contract.body.decode(bytes(header.body)), self.rules)
         except Malformed as error:
             return Refusal("malformed-body", str(error))
-        attached = self._attached(record, contract.attaches, body, entry.attached_fits)
-        if attached is not None:
-            return attached
-        announced = header.attached
-        context = self._context(
+        attachment_refusal = self._check_attachment(
+            record, contract.attachment_type, body, candidate.attachment_valid
+        )
+        if attachment_refusal is not None:
+            return attachment_refusal
+        reference = header.attached
+        context = self._build_context(
             department=header.department,
             actor=header.actor,
             record_id=record.record_id,
             created_ms=header.created_ms,
-            document=record.attached if contract.attaches == "document" else None,
-            items=announced.count if announced is not None and announced.form == "items" else 0,
+            document=record.attached if contract.attachment_type == "document" else None,
+            items=reference.count if reference is not None and reference.form == "items" else 0,
         )
         self._state.begin()
         try:
-            refusal = contract.judge(context, body)
+            refusal = contract.execute(context, body)
         except _CONTRACT_FAILURES as error:
             refusal = Refusal("internal-error", f"{header.kind}: {type(error).__name__}")
         if refusal is not None:
-            self._state.drop()
+            self._state.rollback()
         else:
-            self._state.keep()
+            self._state.commit()
             self._nonces.add((header.key, header.nonce))
-            self._counts[header.department] = self._counts.get(header.department, 0) + 1
+            self._accepted_counts[header.department] = (
+                self._accepted_counts.get(header.department, 0) + 1
+            )
         return refusal
 
-    def would_refuse(
+    def dry_run(
         self, kind: str, body: Any, *, department: str, actor: str, items: int
     ) -> Refusal | None:
-        """Return why the kind's contract would refuse a body now, or None. Changes nothing.
+        """Dry-run a contract on a record body and return its refusal, if any.
 
-        items: number of items that its record would have; it has no document.
+        Args:
+            items: Number of items that the record would attach. Documents are not supported.
         """
-        contract = contract_of(kind, rules=self.rules)
-        assert contract is not None, "the kind is one of ours"
-        context = self._context(
+        contract = get_contract(kind, rules=self.rules)
+        assert contract is not None, "callers pass only registered kinds"
+        context = self._build_context(
             department=department,
             actor=actor,
             record_id=bytes(32),
@@ -362,22 +395,23 @@ class BlockExecution:
             items=items,
         )
         self._state.begin()
-        refusal = contract.judge(context, body)
-        self._state.drop()
+        refusal = contract.execute(context, body)
+        self._state.rollback()
         return refusal
 
-    def _envelope(
-        self, record: Record, standing: Refusal | None, *, signature_valid: bool
+    def _check_envelope(
+        self, record: Record, inactive: Refusal | None, *, signature_valid: bool
     ) -> Refusal | None:
-        """Check what every record must fulfil, whatever its kind.
+        """Run the checks that apply to every record kind.
 
-        standing: the reason why its department is out of force, None if it is in force.
+        Args:
+            inactive: The refusal for the author's department if it is not active, otherwise None.
         """
         header = record.header
         if header.ledger_id != self._ledger_id:
             return Refusal("wrong-ledger", header.ledger_id.hex())
-        if standing is not None and standing.code != "department-suspended":
-            return standing
+        if inactive is not None and inactive.code != "department-suspended":
+            return inactive
         if department_of_key(self._state, header.key) != header.department:
             return Refusal("unknown-key", f"{header.key.hex()} for {header.department}")
         window_ms = header.valid_until_ms - header.created_ms
@@ -390,54 +424,66 @@ class BlockExecution:
         nonce = (header.key, header.nonce)
         if nonce in self._nonces or self._nonce_used(*nonce):
             return Refusal("replayed", header.nonce.hex())
-        if self._counts.get(header.department, 0) >= self._quota:
-            return Refusal("quota-exceeded", f"{self._quota} records a block")
+        if self._accepted_counts.get(header.department, 0) >= self._quota:
+            return Refusal("quota-exceeded", f"at most {self._quota} records per block")
         if not signature_valid:
             return Refusal("bad-signature", header.key.hex())
         return None
 
-    def _hosts_key(self, header: RecordHeader, host: str, *, by_host: bool) -> Refusal | None:
-        """Refuse a record that a department's host signed, unless it is active and may do so."""
-        if out_of_force(self._state, host) is not None:
-            return Refusal("hosts-key", f"{host} is no active department")
+    def _check_host_key(self, header: RecordHeader, host: str, *, by_host: bool) -> Refusal | None:
+        """Refuse a record signed by a host unless the host is active and may sign this kind."""
+        if check_department_active(self._state, host) is not None:
+            return Refusal("host-key-not-allowed", f"the host {host} is not active")
         if by_host:
             return None
-        return Refusal("hosts-key", f"{header.key.hex()} for {header.department}")
+        return Refusal("host-key-not-allowed", f"{header.key.hex()} for {header.department}")
 
-    def _attached(
-        self, record: Record, wanted: str | None, body: Any, fits: bool | None
+    def _check_attachment(
+        self, record: Record, required_type: str | None, body: Any, attachment_valid: bool | None
     ) -> Refusal | None:
-        announced = record.header.attached
-        form = None if announced is None else announced.form
-        if form != wanted:
-            return Refusal("attachment-mismatch", f"{wanted or 'nothing'} belongs to this kind")
-        if announced is None:
+        reference = record.header.attached
+        actual_type = None if reference is None else reference.form
+        if actual_type != required_type:
+            return Refusal(
+                "attachment-mismatch",
+                f"expected attachment for this kind: {required_type or 'none'}",
+            )
+        if reference is None:
             return None
-        fault = announced_fault(body.lines, announced) if form == "items" else None
-        if fault is None and record.attached is None:
-            fault = None if self._lenient and form == "items" else "it is missing"
-        elif fault is None and fits is False:
-            fault = "the attached bytes are not those that the header and the lines announce"
-        elif fault is None and fits is None and not self._judged and record.attached is not None:
-            fault = attachment_fault(record, record.attached)
-        return None if fault is None else Refusal("attachment-mismatch", fault)
+        problem = find_reference_mismatch(body.lines, reference) if actual_type == "items" else None
+        if problem is None and record.attached is None:
+            problem = (
+                None
+                if self._attachments_may_be_missing and actual_type == "items"
+                else "it is missing"
+            )
+        elif problem is None and attachment_valid is False:
+            problem = "the attachment does not match the header and the lines"
+        elif (
+            problem is None
+            and attachment_valid is None
+            and not self._attachments_verified
+            and record.attached is not None
+        ):
+            problem = find_attachment_error(record, record.attached)
+        return None if problem is None else Refusal("attachment-mismatch", problem)
 
 
-def _judge_all(
+def _execute_records(
     execution: BlockExecution, candidates: Sequence[Candidate]
 ) -> tuple[list[Record], list[bytes], list[Refused]]:
-    """Return accepted records, their leaves' hashes, and refused records, each in order."""
+    """Execute records and return the accepted ones, their leaf hashes, and the refused ones."""
     accepted: list[Record] = []
     hashes: list[bytes] = []
     refused: list[Refused] = []
-    for each in candidates:
-        refusal = execution.judge(each)
+    for item in candidates:
+        refusal = execution.execute_record(item)
         if refusal is None:
-            assert each.record is not None
-            accepted.append(each.record)
-            hashes.append(each.leaf_hash or leaf_hash(each.record.leaf_bytes))
+            assert item.record is not None
+            accepted.append(item.record)
+            hashes.append(item.leaf_hash or leaf_hash(item.record.leaf_bytes))
         else:
-            record_id = None if each.record is None else each.record.record_id
+            record_id = None if item.record is None else item.record.record_id
             refused.append(Refused(record_id, refusal))
     return accepted, hashes, refused
 
@@ -454,16 +500,23 @@ def execute_entry(
     state_tree: StateTree,
     nonce_used: Callable[[bytes, bytes], bool],
     attachments_may_be_missing: bool = False,
-    attachments_judged: bool = False,
+    attachments_verified: bool = False,
     decoded: dict[bytes, Any] | None = None,
-    rules_known: int = RULES_KNOWN,
+    rules_supported: int = RULES_SUPPORTED,
 ) -> ExecutedBlock:
-    """Execute the entry after `tip`. Returns its block.
+    """Execute the entry that follows `tip` and return its block.
 
-    candidates: of `entry.records`, in order. view, state_tree: as of the tip. The entry's step must
-    match what this state decided, and is executed before the records. If entry.time_ms is before
-    the tip's time, the tip's time counts. decoded: a dict, empty at first, of a caller that
-    executes every block. Raises RulesUnknown if the block needs later rules than `rules_known`.
+    The entry's configuration change is applied before its records, and only if it is due in this
+    state. The block time is the later of the entry's time and the tip's time.
+
+    Args:
+        candidates: The parsed `entry.records`, in order.
+        view: The state as of the tip.
+        state_tree: The state tree as of the tip.
+        decoded: An initially empty decode cache, for a caller that executes every block.
+
+    Raises:
+        UnsupportedRules: The block requires a rules version above `rules_supported`.
     """
     height = Height(tip.height + 1)
     voters = voters_after(view, tip.voters, entry.step)
@@ -475,12 +528,12 @@ def execute_entry(
         voters=voters,
         nonce_used=nonce_used,
         attachments_may_be_missing=attachments_may_be_missing,
-        attachments_judged=attachments_judged,
+        attachments_verified=attachments_verified,
         decoded=decoded,
     )
-    if execution.rules > rules_known:
-        raise RulesUnknown(execution.rules, known=rules_known)
-    accepted, hashes, refused = _judge_all(execution, candidates)
+    if execution.rules > rules_supported:
+        raise UnsupportedRules(execution.rules, supported=rules_supported)
+    accepted, hashes, refused = _execute_records(execution, candidates)
     update, tree = state_tree.update(execution.writes), tip.tree()
     header = BlockHeader(
         version=1,
@@ -498,7 +551,7 @@ def execute_entry(
     )
     header_bytes = header.to_bytes()
     hashes.append(leaf_hash(header_bytes))
-    grown = tree.extend(hashes)
+    new_tree = tree.extend(hashes)
     return ExecutedBlock(
         header=header,
         header_bytes=header_bytes,
@@ -509,5 +562,5 @@ def execute_entry(
         writes=execution.writes,
         pages=update.pages,
         list_items=execution.list_items,
-        tip=tip_after(header, header_bytes, grown),
+        tip=tip_after(header, header_bytes, new_tree),
     )

@@ -1,11 +1,12 @@
-"""Data subjects in receipts: each grant's key for their tags, and the tags.
+"""Subject tags: per-grant pseudonyms for the data subjects in receipts.
 
-A *tag* stands for one person under one grant. It is the output of a verifiable random function
-(`ledger.vrf`) under a key that the provider draws for the grant. So a person has exactly one tag,
-nobody else can compute it, and a proof shows it to those who know the person's identifier.
+A tag identifies one person under one grant. It is the output of a verifiable random function
+(`ledger.vrf`) under a key that the provider generates for the grant. A person therefore has exactly
+one tag, only the provider can compute it, and anyone who knows the person's identifier can verify
+it with a proof.
 
-The provider records the public key before the grant's first receipt. A key that is lost is replaced
-by the next one, which begins a new *epoch*. Each line of receipts names the epoch of its tags.
+The provider records the public key before the grant's first receipt. Replacing a lost key starts a
+new *epoch*. Each receipt line states the epoch of its tags.
 
 | what          | bytes                                                                      |
 |---------------|----------------------------------------------------------------------------|
@@ -16,27 +17,28 @@ by the next one, which begins a new *epoch*. Each line of receipts names the epo
 
 import msgspec
 
-from contracts.grant_lifecycle import move
-from contracts.grants import grant
+from contracts.grant_lifecycle import update_grant
+from contracts.grants import get_grant
 from contracts.refusals import Refusal
 from contracts.state import Context, subjects_key
 from ledger.codec import Format
 from ledger.errors import BadKey
 from ledger.signatures import check_public_key
 from ledger.types import Hash, Natural, PublicKey
-from ledger.vrf import VrfKey, output_of, verified
+from ledger.vrf import VrfKey, output_of, verify_proof
 
 TAG_BYTES = 32
 
 EPOCHS_MAX = 100
-"""Limit of the keys of one grant. Each gives everybody another tag, under which to look."""
+"""Maximum number of keys per grant. Each key adds another tag to look up for every person."""
 
 
 class SubjectsKey(Format, frozen=True):
-    """Body of `subjects.key`: the key of a grant's subject tags. The author is the provider.
+    """Body of `subjects.key`, which sets a grant's subject tag key. The author is the provider.
 
-    epoch: 1 for the grant's first key, one more for each key that replaces a lost one, up to 100.
-    key: for `ledger.vrf`, drawn for this grant and epoch alone.
+    Attributes:
+        epoch: 1 for the grant's first key, incremented for each replacement, up to 100.
+        key: A VRF public key (`ledger.vrf`), used only for this grant and epoch.
     """
 
     grant_id: Hash
@@ -45,14 +47,14 @@ class SubjectsKey(Format, frozen=True):
 
 
 def begin_epoch(context: Context, body: SubjectsKey) -> Refusal | None:
-    """Record the key for a grant's tags. Receipts name its epoch from now on."""
-    known = grant(context.state, body.grant_id)
-    if known is None:
+    """Record a new subject tag key for a grant. Later receipts must use its epoch."""
+    grant = get_grant(context.state, body.grant_id)
+    if grant is None:
         return Refusal("unknown-grant", body.grant_id.hex())
-    if known.request.provider != context.department:
-        return Refusal("not-the-provider", f"{known.request.provider} provides this data")
-    if body.epoch != known.subjects_epoch + 1:
-        return Refusal("other-epoch", f"epoch {known.subjects_epoch + 1} is next")
+    if grant.request.provider != context.department:
+        return Refusal("not-the-provider", f"{grant.request.provider} provides this data")
+    if body.epoch != grant.subjects_epoch + 1:
+        return Refusal("epoch-mismatch", f"the next epoch is {grant.subjects_epoch + 1}")
     if body.epoch > EPOCHS_MAX:
         return Refusal("epochs-exhausted", f"a grant has at most {EPOCHS_MAX} keys")
     try:
@@ -60,31 +62,33 @@ def begin_epoch(context: Context, body: SubjectsKey) -> Refusal | None:
     except BadKey as error:
         return Refusal("invalid-key", str(error))
     context.state.put(subjects_key(body.grant_id, body.epoch), body.key)
-    move(context, msgspec.structs.replace(known, subjects_epoch=body.epoch))
+    update_grant(context, msgspec.structs.replace(grant, subjects_epoch=body.epoch))
     return None
 
 
 def subject_tag(key: VrfKey, grant_id: bytes, identifier: str) -> bytes:
-    """Return a person's tag under a grant, 32 bytes."""
+    """Compute a person's 32-byte tag under a grant."""
     return key.output(_message(grant_id, identifier))[:TAG_BYTES]
 
 
 def tag_proof(key: VrfKey, grant_id: bytes, identifier: str) -> bytes:
-    """Return the proof of a person's tag under a grant, 80 bytes."""
+    """Compute the 80-byte proof of a person's tag under a grant."""
     return key.prove(_message(grant_id, identifier))
 
 
-def tag_of(proof: bytes) -> bytes:
-    """Return the tag that a valid proof shows, 32 bytes. It checks nothing."""
+def tag_from_proof(proof: bytes) -> bytes:
+    """Extract the 32-byte tag from a proof, without verifying the proof."""
     return output_of(proof)[:TAG_BYTES]
 
 
-def proved_tag(public_key: bytes, grant_id: bytes, identifier: str, proof: bytes) -> bytes | None:
-    """Return a person's tag under a grant, or None if the proof does not show it."""
-    output = verified(public_key, _message(grant_id, identifier), proof)
+def verify_tag_proof(
+    public_key: bytes, grant_id: bytes, identifier: str, proof: bytes
+) -> bytes | None:
+    """Verify a proof and return the person's tag under the grant, or None if it is invalid."""
+    output = verify_proof(public_key, _message(grant_id, identifier), proof)
     return None if output is None else output[:TAG_BYTES]
 
 
 def _message(grant_id: bytes, identifier: str) -> bytes:
-    assert len(grant_id) == 32, "a fixed length keeps grant and identifier apart"
+    assert len(grant_id) == 32, "the fixed length makes the concatenation unambiguous"
     return b"concordat/subject/v1\x00" + grant_id + identifier.encode()

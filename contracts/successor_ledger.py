@@ -1,9 +1,9 @@
-"""A ledger that continues another one, whose voters are lost or whose departments are too few.
+"""Disaster recovery: a successor for a ledger that has lost its voters or too many departments.
 
-The new ledger begins at the last certified block of the old one, with its leaves, its heights and
-its state. So datasets, grants, keys and settings go on as they are. Only two things change: the
-voters, and departments that are suspended because nobody is left to decide for them. Ballots resume
-them. All else follows from the old state, and every node and auditor derives it again.
+The successor starts at the predecessor's last certified block and inherits its leaves, heights and
+state, so datasets, grants, keys and settings carry over. Only two things change: the voters are
+replaced, and departments that can no longer act are suspended until a governance vote resumes them.
+Everything else is derived from the predecessor's state, which every node and auditor verifies.
 """
 
 from collections.abc import Sequence
@@ -12,13 +12,13 @@ from itertools import pairwise
 from contracts.consortium import (
     SETTINGS,
     check_genesis,
-    departments_in_force,
-    member,
-    node,
-    record_key,
-    setting,
+    get_active_departments,
+    get_member,
+    get_node,
+    get_record_key,
+    get_setting,
 )
-from contracts.membership import SuspendDepartment, perform
+from contracts.membership import SuspendDepartment, execute_action
 from contracts.state import TARGET_VOTERS, Context, Overlay, View
 from ledger.blocks import VoterSets
 from ledger.checkpoints import Certificate, Checkpoint, check_certificate
@@ -34,11 +34,11 @@ from ledger.genesis import (
 )
 from ledger.types import NodeId
 
-_FIXED = frozenset(name for name, rule in SETTINGS.items() if rule.is_fixed) - {"rules"}
-"""The settings that no ballots change. The new genesis repeats them."""
+_FIXED_SETTINGS = frozenset(name for name, rule in SETTINGS.items() if rule.is_fixed) - {"rules"}
+"""The settings that only genesis can set. The successor's genesis repeats them."""
 
 
-def continuing_genesis(
+def build_successor_genesis(
     before: GenesisFile,
     view: View,
     certificate: Certificate,
@@ -47,18 +47,26 @@ def continuing_genesis(
     suspended: Sequence[str] = (),
     created_ms: int,
 ) -> GenesisFile:
-    """Make the unsigned genesis of a ledger that continues another one. Raises a LedgerError.
+    """Build the unsigned genesis of a successor ledger.
 
-    before: the old ledger. certificate: of its last certified block. view: the state after that
-    block. created_ms: Unix time.
+    Args:
+        before: The predecessor's genesis.
+        view: The state after the predecessor's last certified block.
+        certificate: The certificate of that block.
+        created_ms: Unix time.
+
+    Raises:
+        LedgerError: The resulting genesis would be invalid.
     """
     genesis = Genesis(
         version=1,
         title=before.genesis.title,
         created_ms=created_ms,
-        departments=tuple(_enrolled(view, name) for name in departments_in_force(view)),
+        departments=tuple(
+            _describe_department(view, name) for name in get_active_departments(view)
+        ),
         voters=tuple(sorted(voters)),
-        settings=tuple(each for each in before.genesis.settings if each.name in _FIXED),
+        settings=tuple(entry for entry in before.genesis.settings if entry.name in _FIXED_SETTINGS),
         continues=Predecessor(
             certificate,
             tuple(file.ledger_id for file in before.lineage[:-1]),
@@ -71,121 +79,137 @@ def continuing_genesis(
     return GenesisFile(genesis, data, (), before)
 
 
-def carried_state(genesis: GenesisFile, view: View) -> dict[bytes, bytes]:
-    """Return the state values with which a ledger begins otherwise than the one before ended.
+def successor_state_writes(genesis: GenesisFile, view: View) -> dict[bytes, bytes]:
+    """Return the writes that turn the predecessor's final state into the successor's initial state.
 
-    view: the state at the end of that one. Raises Malformed if the genesis does not follow from it.
+    Args:
+        view: The predecessor's final state.
+
+    Raises:
+        Malformed: The genesis is inconsistent with that state.
     """
-    founded = genesis.genesis
-    continues, before = founded.continues, genesis.before
-    assert continues is not None and before is not None, "it continues a ledger"
-    right = continuing_genesis(
+    successor = genesis.genesis
+    continues, before = successor.continues, genesis.predecessor
+    assert continues is not None and before is not None, "it is a successor ledger"
+    expected = build_successor_genesis(
         before,
         view,
         continues.certificate,
-        voters=founded.voters,
+        voters=successor.voters,
         suspended=continues.suspended,
-        created_ms=founded.created_ms,
+        created_ms=successor.created_ms,
     ).genesis
-    wrong = [
-        name for name in founded.__struct_fields__ if getattr(founded, name) != getattr(right, name)
+    mismatched = [
+        name
+        for name in successor.__struct_fields__
+        if getattr(successor, name) != getattr(expected, name)
     ]
-    if wrong:
+    if mismatched:
         raise Malformed(
-            "genesis", f"its {', '.join(wrong)} are not those of the ledger that it continues"
+            "genesis", f"its {', '.join(mismatched)} do not match the predecessor ledger"
         )
     state = Overlay(view)
     context = Context(
         ledger_id=genesis.ledger_id,
-        voters=VoterSets(founded.voters),
+        voters=VoterSets(successor.voters),
         state=state,
         department="",
         actor="",
         record_id=bytes(32),
-        created_ms=founded.created_ms,
-        time_ms=founded.created_ms,
-        height=founded.height,
-        rules=setting(view, "rules"),
+        created_ms=successor.created_ms,
+        time_ms=successor.created_ms,
+        height=successor.height,
+        rules=get_setting(view, "rules"),
         document=None,
         items=0,
     )
     for name in continues.suspended:
         state.begin()
-        refusal = perform(context, SuspendDepartment(name))
+        refusal = execute_action(context, SuspendDepartment(name))
         if refusal is not None:
             raise Malformed("genesis", f"{name} cannot be suspended: {refusal.code}")
-    state.put(TARGET_VOTERS, encode(founded.voters))
+    state.put(TARGET_VOTERS, encode(successor.voters))
     return state.writes
 
 
-def check_end(
+def check_predecessor_end(
     genesis: GenesisFile, end: Checkpoint, voter_sets: Sequence[Sequence[NodeId]]
 ) -> None:
-    """Check that a ledger ends where its continuation says. Raises Malformed, CertificateRefused.
+    """Verify that the predecessor ends at the block that the successor's genesis references.
 
-    end: the old ledger's checkpoint at that height. voter_sets: those that had to sign it.
+    Args:
+        end: The predecessor's checkpoint at that height.
+        voter_sets: The voter sets that had to sign it.
+
+    Raises:
+        Malformed: The genesis references a different block.
+        CertificateRefused: The certificate in the genesis is invalid.
     """
-    continues, before = genesis.genesis.continues, genesis.before
-    assert continues is not None and before is not None, "it continues a ledger"
+    continues, before = genesis.genesis.continues, genesis.predecessor
+    assert continues is not None and before is not None, "it is a successor ledger"
     if continues.certificate.checkpoint != end:
         raise Malformed(
-            "genesis", f"its certificate is on another block {end.height} than this ledger has"
+            "genesis", f"its certificate does not match block {end.height} of this ledger"
         )
     check_certificate(
         continues.certificate,
         ledger_id=before.ledger_id,
         voter_sets=voter_sets,
-        lying_voters=before.genesis.lying_voters,
+        byzantine_voters=before.genesis.byzantine_voters,
     )
 
 
-def newest_approved(genesis: GenesisFile, ledger_id: bytes, view: View) -> GenesisFile | None:
-    """Return the newest ledger of a lineage that departments of this one have approved, one after
-    the other, or None.
+def latest_approved_successor(
+    genesis: GenesisFile, ledger_id: bytes, view: View
+) -> GenesisFile | None:
+    """Return the last ledger in an unbroken chain of approved successors, or None.
 
-    ledger_id, view: of a node that has not followed. The sender of the file can have added
-    ledgers of its own at the end.
+    The sender of the file may have appended unapproved ledgers to the lineage.
+
+    Args:
+        ledger_id: The ledger of a node that has not yet switched to a successor.
+        view: That node's state.
     """
-    newest = None
+    latest = None
     for before, after in pairwise(genesis.lineage):
-        is_next = before.ledger_id == ledger_id or before is newest
+        is_next = before.ledger_id == ledger_id or before is latest
         if is_next and is_approved(after, view):
-            newest = after
-    return newest
+            latest = after
+    return latest
 
 
 def is_approved(genesis: GenesisFile, view: View) -> bool:
-    """Return True if more than half of the departments in force in `view` signed a genesis.
+    """Return True if more than half of the departments active in `view` signed a genesis.
 
-    view: the state of a node that has not followed. It believes no other list of departments.
+    `view` is the state of a node that has not yet switched, and the only membership list it trusts.
     """
-    signed = set()
+    signers = set()
     for entry in genesis.signatures:
-        owner = member(view, entry.department)
+        owner = get_member(view, entry.department)
         if owner is not None and entry.key in (*owner.record_keys, owner.recovery_key):
-            signed.add(entry.department)
-    in_force = departments_in_force(view)
-    return 2 * len(signed.intersection(in_force)) > len(in_force)
+            signers.add(entry.department)
+    active = get_active_departments(view)
+    return 2 * len(signers.intersection(active)) > len(active)
 
 
-def _enrolled(view: View, name: str) -> EnrolledDepartment:
-    """Return a department as a genesis describes it.
+def _describe_department(view: View, name: str) -> EnrolledDepartment:
+    """Describe a department for the successor's genesis.
 
-    One without any key cannot sign, and counts nevertheless. Ballots may have given it a new key
-    since, and then it could help others to continue the ledger from a later block.
+    A department without keys cannot sign, but still counts towards the total. A governance vote may
+    since have given it a new key, with which it could approve a rival successor from a later block.
     """
-    known = member(view, name)
-    assert known is not None, "it is in force"
+    entry = get_member(view, name)
+    assert entry is not None, "it is active"
     keys = []
-    for key in known.record_keys:
-        state = record_key(view, key)
+    for key in entry.record_keys:
+        state = get_record_key(view, key)
         assert state is not None, "a department's key is in the state"
         keys.append(RecordKey(key, state.holder))
-    nodes = [node(view, node_id) for node_id in known.nodes]
+    nodes = [get_node(view, node_id) for node_id in entry.nodes]
     return EnrolledDepartment(
         department=name,
-        title=known.title,
+        title=entry.title,
         record_keys=tuple(keys),
         nodes=tuple(state.description for state in nodes if state is not None),
-        recovery_key=known.recovery_key,
+        recovery_key=entry.recovery_key,
     )

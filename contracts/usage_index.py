@@ -1,24 +1,24 @@
-"""Indexes of uses: they lead from a person's tag to all receipts about that person.
+"""The usage index, which maps a subject tag to all receipts about that data subject.
 
     subjects.index ──────────> subjects.recount
     (each provider, daily)     (another department)
 
-An index is the root of a prefix tree, made as the state tree (`ledger.state_tree`). Its keys are
-grant id ‖ subject tag (`contracts.subjects`), its values `SubjectUses`. So one path leads from a
-tag to the head of the list of all its uses, or shows that there is none. Each list belongs to one
-grant, so its order does not depend on when which grant entered the index.
+An index is a Merkle prefix tree built like the state tree (`ledger.state_tree`), of which only the
+root is published. Its keys are grant id ‖ subject tag (`contracts.subjects`) and its values are
+`IndexEntry`. A single path proves either the head of a tag's access list or that the tag has none.
+Each list belongs to one grant, so its order does not depend on when grants entered the index.
 
-An index covers the receipts of one provider for datasets with a subject field, in blocks before a
-moment, but not those of grants that are still deferred at that moment. This moment is a multiple of
-the setting `index-every-ms` since 1970. A receipt whose tags the provider cannot show has a key of
-its own (`untagged_key`). A receipt about nobody has none.
+An index covers one provider's receipts for datasets with a subject field, in blocks before a cutoff
+time, except for grants whose disclosure is still deferred at the cutoff. The cutoff is a multiple
+of the setting `index-interval-ms` in Unix time. A receipt whose tags the provider cannot open gets
+its own key (`untagged_key`). A receipt without data subjects is not indexed.
 
-The person cannot know of a use that is missing. So another department gets the tags of all
-receipts, without identities, makes the index again, and records its own result. `recounters` says
-whose turn it is. Anybody else may do it too.
+A data subject cannot detect an omitted access. Another department therefore *recounts* the index:
+it receives the tags of all receipts, without identities, rebuilds the tree and records its own
+result. `get_recounters` gives the order in which departments are assigned. Others may recount too.
 
-At the key of 32 zero bytes stands a list of all grants in the index, with the keys of their tags.
-So a person sees that she was shown a path for each of them.
+The key of 32 zero bytes holds the list of all indexed grants with their tag keys, so a data subject
+can check that there is a path for every grant.
 """
 
 from collections.abc import Sequence
@@ -28,18 +28,23 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
-from contracts.catalogue import PEOPLES_USES
-from contracts.consortium import departments_in_force, member, serving, share_a_signer
-from contracts.grant_lifecycle import act_of
+from contracts.catalogue import ACCESS_LOG_DATASET
+from contracts.consortium import (
+    get_active_departments,
+    get_member,
+    get_serving_department,
+    have_common_signer,
+)
+from contracts.grant_lifecycle import current_event
 from contracts.grants import Grant, GrantEvent
-from contracts.refusals import Refusal, moment
+from contracts.refusals import Refusal, format_time
 from contracts.state import (
     INDEXES_LIST,
     Context,
     View,
-    held_list,
+    consumer_grants_list,
     index_key,
-    newest_index_key,
+    latest_index_key,
     read,
 )
 from ledger.codec import Decoder, Format
@@ -50,8 +55,10 @@ from ledger.types import HASH_BYTES, Hash, Identifier, Natural
 class SubjectsIndex(Format, frozen=True):
     """Body of `subjects.index`. The author is the provider.
 
-    until_ms: Unix time; the index covers the receipts in blocks before it. root: of the tree.
-    unopened: number of receipts whose tags the provider cannot show.
+    Attributes:
+        until_ms: The cutoff in Unix time. The index covers the receipts in earlier blocks.
+        root: The root of the index tree.
+        unopened: Number of receipts whose tags the provider cannot open.
     """
 
     until_ms: Natural
@@ -60,9 +67,12 @@ class SubjectsIndex(Format, frozen=True):
 
 
 class SubjectsRecount(Format, frozen=True):
-    """Body of `subjects.recount`. The author is another department than the provider.
+    """Body of `subjects.recount`. The author is a department other than the provider.
 
-    until_ms: of the provider's index. root, unopened: as the author counts them.
+    Attributes:
+        until_ms: The cutoff of the provider's index.
+        root: The root that the author computed.
+        unopened: The number of unopened receipts that the author counted.
     """
 
     provider: Identifier
@@ -72,185 +82,204 @@ class SubjectsRecount(Format, frozen=True):
 
 
 class IndexState(Format, frozen=True):
-    """An index in the state.
+    """A usage index as stored in the state.
 
-    record_id: of its record. before_ms: until_ms of the provider's index before, 0 if there is
-    none. confirmed: departments that count the same; sorted. differing: those that do not; sorted.
+    Attributes:
+        record_id: Id of the `subjects.index` record.
+        before_ms: The cutoff of the provider's previous index, or 0 if there is none.
+        confirmed: The departments whose recount matched, sorted.
+        differing: The departments whose recount did not match, sorted.
     """
 
     index: SubjectsIndex
     record_id: Hash
-    act: GrantEvent
+    event: GrantEvent
     before_ms: Natural
     confirmed: tuple[Identifier, ...] = ()
     differing: tuple[Identifier, ...] = ()
 
 
-UsesKey = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=2 * HASH_BYTES)]
-"""Key of an index: grant id ‖ subject tag, `untagged_key`, or `COVERED`."""
+IndexKey = Annotated[bytes, Meta(min_length=HASH_BYTES, max_length=2 * HASH_BYTES)]
+"""A key in the index: grant id ‖ subject tag, an `untagged_key`, or `COVERED_GRANTS_KEY`."""
 
-COVERED = bytes(HASH_BYTES)
-"""Key of the list of all grants in an index. Each item has the grant's id ‖ an epoch of its tags (8
-bytes) ‖ the public key of that epoch, sorted."""
+COVERED_GRANTS_KEY = bytes(HASH_BYTES)
+"""The key of the sorted list of all indexed grants.
 
-COVERED_BYTES = 2 * HASH_BYTES + 8
+Each item is grant id ‖ tag epoch (8 bytes) ‖ that epoch's public key.
+"""
+
+COVERED_GRANT_BYTES = 2 * HASH_BYTES + 8
 
 
-class SubjectUses(Format, frozen=True):
-    """The value of an index at a key.
+class IndexEntry(Format, frozen=True):
+    """A value in the index.
 
-    key: again, which hides the rest from those who see only the value's hash. uses: head of a list
-    with an item for each receipt, in the order of the ledger: record id (32 bytes) ‖ number of the
-    receipt in that record, from 0 (2 bytes). At `COVERED` it has other items.
+    Attributes:
+        key: The entry's key, repeated so that the value cannot be guessed from its hash.
+        accesses: Head of a list with one item per receipt, in ledger order: record id (32 bytes) ‖
+            zero-based index of the receipt in that record (2 bytes). The entry at
+            `COVERED_GRANTS_KEY` lists grants instead.
     """
 
-    key: UsesKey
-    uses: ListHead
+    key: IndexKey
+    accesses: ListHead
 
 
-_STATE: Decoder[IndexState] = Decoder(IndexState, what="index of uses", bytes_max=256 * 1024)
-_USES: Decoder[SubjectUses] = Decoder(SubjectUses, what="uses", bytes_max=4096)
+_STATE: Decoder[IndexState] = Decoder(IndexState, what="usage index", bytes_max=256 * 1024)
+_ENTRY: Decoder[IndexEntry] = Decoder(IndexEntry, what="usage index entry", bytes_max=4096)
 
 
 def parse_index(value: bytes) -> IndexState:
-    """Read an index from its state value. Raises Malformed."""
+    """Decode a usage index's state value. Raises Malformed if it is invalid."""
     return _STATE.decode(value)
 
 
-def parse_uses(value: bytes) -> SubjectUses:
-    """Read the value of an index at a key. Raises Malformed."""
-    return _USES.decode(value)
+def parse_index_entry(value: bytes) -> IndexEntry:
+    """Decode an index entry. Raises Malformed if it is invalid."""
+    return _ENTRY.decode(value)
 
 
-USE_BYTES = 34
+ACCESS_ITEM_BYTES = 34
 
 
-def use_of(record_id: bytes, number: int) -> bytes:
-    """Return the item of a list of uses for a receipt, 34 bytes.
-
-    number: of the receipt in its record, from 0.
-    """
+def encode_access_item(record_id: bytes, number: int) -> bytes:
+    """Encode the 34-byte access list item for the receipt at zero-based `number` in a record."""
     return record_id + number.to_bytes(2, "big")
 
 
-def untagged_key(grant_id: bytes, use: bytes) -> bytes:
-    """Return the key of a receipt whose tags the provider cannot show: grant id ‖ SHA-256(use)."""
-    return grant_id + sha256(use).digest()
+def untagged_key(grant_id: bytes, item: bytes) -> bytes:
+    """Return the index key of a receipt whose tags cannot be opened: grant id ‖ SHA-256(item)."""
+    return grant_id + sha256(item).digest()
 
 
-def index_of(view: View, provider: str, until_ms: int) -> IndexState | None:
-    """Return a provider's index up to a moment, or None if there is none."""
+def get_index(view: View, provider: str, until_ms: int) -> IndexState | None:
+    """Return a provider's index with the cutoff `until_ms`, or None if there is none."""
     return read(view, index_key(provider, until_ms), _STATE)
 
 
-def newest_index(view: View, provider: str) -> IndexState | None:
-    """Return a provider's newest index, or None if there is none."""
-    value = view.get(newest_index_key(provider))
-    return None if value is None else index_of(view, provider, int.from_bytes(value, "big"))
+def get_latest_index(view: View, provider: str) -> IndexState | None:
+    """Return a provider's latest index, or None if there is none."""
+    value = view.get(latest_index_key(provider))
+    return None if value is None else get_index(view, provider, int.from_bytes(value, "big"))
 
 
-def disclosed(known: Grant, until_ms: int) -> bool:
-    """Return True if an index up to this moment covers a grant's receipts.
+def is_disclosed(grant: Grant, until_ms: int) -> bool:
+    """Return True if an index with the cutoff `until_ms` covers a grant's receipts.
 
-    known: the grant at any time after that moment.
+    The grant may be read at any time after the cutoff.
     """
-    return known.disclosed_from_ms <= until_ms
+    return grant.disclosed_from_ms <= until_ms
 
 
-def recounters(view: View, provider: str, block_hash: bytes) -> Sequence[str]:
-    """Return the departments that make a provider's index again, in the order of their turns.
+def get_recounters(view: View, provider: str, block_hash: bytes) -> Sequence[str]:
+    """Return the departments eligible to recount a provider's index, in order of assignment.
 
-    They are in force, have a node, and do not share one with the provider. Those that run a portal
-    come last: it has shown people their tags, so they would know whom a receipt is about.
-    block_hash: of the block after the one with the index, so that the provider cannot choose them.
+    They are active, have a node, and have no signer in common with the provider. Portal operators
+    come last: they have seen people's tags, so they could tell whom a receipt is about.
+
+    Args:
+        block_hash: Hash of the block after the one that contains the index. It seeds the order, so
+            that the provider cannot choose its recounters.
     """
-    names = departments_in_force(view)
+    names = get_active_departments(view)
     portals = {
-        serving(view, name)
+        get_serving_department(view, name)
         for name in names
-        if view.get(held_list(name, provider, PEOPLES_USES)) is not None
+        if view.get(consumer_grants_list(name, provider, ACCESS_LOG_DATASET)) is not None
     }
 
-    def place(name: str) -> tuple[bool, bytes]:
+    def sort_key(name: str) -> tuple[bool, bytes]:
         return name in portals, sha256(block_hash + name.encode("ascii")).digest()
 
-    able = [
+    eligible = [
         name
         for name in names
-        if not share_a_signer(view, name, provider) and _has_nodes(view, name)
+        if not have_common_signer(view, name, provider) and _has_nodes(view, name)
     ]
-    return sorted(able, key=place)
+    return sorted(eligible, key=sort_key)
 
 
-def has_to_count(known: IndexState, department: str, turns: Sequence[str]) -> bool:
-    """Return True if a department has to count an index now, and so needs its tags.
+def must_recount(index: IndexState, department: str, assigned: Sequence[str]) -> bool:
+    """Return True if a department must recount an index now, and therefore needs its tags.
 
-    A department that counts it otherwise still has to prove that, unless one whose turn came before
-    has confirmed the index. So nobody gets the tags by a false dispute. turns: the departments
-    whose turn has come, in order.
+    A department whose recount differed still needs them as evidence, unless an earlier recounter
+    has confirmed the index. This prevents obtaining the tags through a false dispute.
+
+    Args:
+        assigned: The departments assigned so far, in order.
     """
-    if department not in turns:
+    if department not in assigned:
         return False
-    before = turns[: turns.index(department)]
-    if not set(before).isdisjoint(known.confirmed):
+    earlier = assigned[: assigned.index(department)]
+    if not set(earlier).isdisjoint(index.confirmed):
         return False
-    return department in known.differing or not is_counted(known, department, before)
+    return department in index.differing or not is_recount_settled(index, department, earlier)
 
 
-def is_counted(known: IndexState, department: str, before: Sequence[str]) -> bool:
-    """Return True if a department need not count an index any more.
+def is_recount_settled(index: IndexState, department: str, earlier: Sequence[str]) -> bool:
+    """Return True if a department no longer needs to recount an index.
 
-    It has done so, or one of those whose turn came before has confirmed the index, or two of them
-    count otherwise. Others do not matter, because one that helps the provider may always be quick.
+    That is the case if it has already recounted, if one of the `earlier` recounters confirmed the
+    index, or if two of them disputed it. Recounts by other departments are ignored, because an
+    accomplice of the provider could always be first.
     """
-    if department in (*known.confirmed, *known.differing):
+    if department in (*index.confirmed, *index.differing):
         return True
-    differing = set(before).intersection(known.differing)
-    return len(differing) > 1 or not set(before).isdisjoint(known.confirmed)
+    differing = set(earlier).intersection(index.differing)
+    return len(differing) > 1 or not set(earlier).isdisjoint(index.confirmed)
 
 
 def _has_nodes(view: View, name: str) -> bool:
-    """Return True if a department has nodes. So few may count, and no host does it for guests."""
-    known = member(view, name)
-    return known is not None and bool(known.nodes)
+    """Return True if a department has its own nodes.
+
+    Requiring this keeps the number of recounters small, and stops a host from recounting on behalf
+    of its hosted departments.
+    """
+    entry = get_member(view, name)
+    return entry is not None and bool(entry.nodes)
 
 
 def publish(context: Context, body: SubjectsIndex) -> Refusal | None:
-    """Record a provider's index. It also has to while it is suspended."""
-    every_ms = context.setting("index-every-ms")
-    newest = newest_index(context.state, context.department)
-    before_ms = 0 if newest is None else newest.index.until_ms
-    if body.until_ms % every_ms:
-        return Refusal("invalid-index", f"{body.until_ms} is no multiple of {every_ms} ms")
+    """Record a provider's index. A suspended provider must keep publishing it."""
+    interval_ms = context.setting("index-interval-ms")
+    latest = get_latest_index(context.state, context.department)
+    before_ms = 0 if latest is None else latest.index.until_ms
+    if body.until_ms % interval_ms:
+        return Refusal("invalid-index", f"{body.until_ms} is not a multiple of {interval_ms} ms")
     if not before_ms < body.until_ms <= context.time_ms:
-        said = f"it ends at {moment(body.until_ms)}, and the one before at {moment(before_ms)}"
-        return Refusal("invalid-index", said)
-    if body.until_ms < context.time_ms - every_ms - context.setting("record-window-ms"):
-        return Refusal("invalid-index", f"it ends at {moment(body.until_ms)}, too long ago")
+        detail = (
+            f"its cutoff is {format_time(body.until_ms)}, and the previous cutoff is "
+            f"{format_time(before_ms)}"
+        )
+        return Refusal("invalid-index", detail)
+    if body.until_ms < context.time_ms - interval_ms - context.setting("record-window-ms"):
+        return Refusal("invalid-index", f"its cutoff {format_time(body.until_ms)} is too old")
     name, until_ms = context.department, body.until_ms
-    value = IndexState(body, context.record_id, act_of(context), before_ms)
+    value = IndexState(body, context.record_id, current_event(context), before_ms)
     context.state.put_value(index_key(name, until_ms), value)
-    context.state.put(newest_index_key(name), until_ms.to_bytes(8, "big"))
-    if newest is None:
+    context.state.put(latest_index_key(name), until_ms.to_bytes(8, "big"))
+    if latest is None:
         context.state.append(INDEXES_LIST, [name.encode("ascii")])
     return None
 
 
 def recount(context: Context, body: SubjectsRecount) -> Refusal | None:
-    """Record how another department counts a provider's index."""
-    known = index_of(context.state, body.provider, body.until_ms)
+    """Record another department's recount of a provider's index."""
+    index = get_index(context.state, body.provider, body.until_ms)
     name = context.department
-    if known is None:
-        return Refusal("unknown-index", f"of {body.provider} up to {moment(body.until_ms)}")
-    if share_a_signer(context.state, name, body.provider):
-        return Refusal("own-index", f"one department can sign for {name} and for {body.provider}")
+    if index is None:
+        return Refusal("unknown-index", f"of {body.provider} up to {format_time(body.until_ms)}")
+    if have_common_signer(context.state, name, body.provider):
+        return Refusal(
+            "self-recount", f"one department can sign for {name} and for {body.provider}"
+        )
     if not _has_nodes(context.state, name):
-        return Refusal("no-own-node", f"another department's nodes serve {name}")
-    if name in (*known.confirmed, *known.differing):
-        return Refusal("already-counted", f"{name} has counted this index")
-    found = (body.root, body.unopened)
-    verdict = "confirmed" if found == (known.index.root, known.index.unopened) else "differing"
-    names = tuple(sorted((*getattr(known, verdict), name)))
-    counted = msgspec.structs.replace(known, **{verdict: names})
-    context.state.put_value(index_key(body.provider, body.until_ms), counted)
+        return Refusal("no-own-node", f"{name} has no node of its own")
+    if name in (*index.confirmed, *index.differing):
+        return Refusal("already-recounted", f"{name} has already recounted this index")
+    result = (body.root, body.unopened)
+    verdict = "confirmed" if result == (index.index.root, index.index.unopened) else "differing"
+    names = tuple(sorted((*getattr(index, verdict), name)))
+    updated = msgspec.structs.replace(index, **{verdict: names})
+    context.state.put_value(index_key(body.provider, body.until_ms), updated)
     return None

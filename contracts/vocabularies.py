@@ -1,9 +1,9 @@
-"""The vocabulary: the purposes and legal bases that a request may name.
+"""The vocabulary of purposes and legal bases that a grant request may use.
 
-Terms have the names of the W3C's Data Privacy Vocabulary (DPV 2.0, https://w3id.org/dpv), with a
-prefix. A vocabulary is a document on the ledger. Until the consortium adopts one, the DPV terms
-below are in force. A vocabulary may add its own terms ("city:SocialHousing") under broader ones. A
-grant keeps its terms, even if a later vocabulary does not have them.
+Terms are prefixed names from the W3C Data Privacy Vocabulary (DPV 2.0, https://w3id.org/dpv). A
+vocabulary is a document on the ledger; until the consortium adopts one, the DPV terms below apply.
+A vocabulary may add its own terms ("city:SocialHousing") under broader ones. A grant keeps its
+terms even if a later vocabulary drops them.
 """
 
 from typing import Annotated
@@ -11,7 +11,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from contracts.refusals import Refusal
-from contracts.state import View, in_force_key, read
+from contracts.state import View, adopted_document_key, read
 from ledger.codec import Decoder, Format
 from ledger.errors import Malformed
 from ledger.records import DOCUMENT_BYTES_MAX
@@ -20,13 +20,14 @@ PURPOSES_MAX = 256
 LEGAL_BASES_MAX = 64
 
 TermName = Annotated[str, Meta(pattern=r"\A[a-z][a-z0-9-]{0,14}:[A-Za-z][A-Za-z0-9-]{0,47}\Z")]
-"""A term of the vocabulary in force: prefix and name."""
+"""The name of a vocabulary term, in the format prefix:Name."""
 
 
 class Term(Format, frozen=True):
-    """One term.
+    """A vocabulary term.
 
-    broader: the term of the same list that it narrows; None at the top.
+    Attributes:
+        broader: The parent term in the same list, or None for a top-level term.
     """
 
     name: TermName
@@ -35,9 +36,9 @@ class Term(Format, frozen=True):
 
 
 class Vocabulary(Format, frozen=True):
-    """A vocabulary, the document that the consortium adopts.
+    """A vocabulary document that the consortium can adopt.
 
-    Its lists are sorted by name, no name twice.
+    Its lists are sorted by name and have no duplicates.
     """
 
     title: Annotated[str, Meta(min_length=1, max_length=200)]
@@ -46,7 +47,7 @@ class Vocabulary(Format, frozen=True):
 
 
 class Terms(Format, frozen=True):
-    """The names of the terms in force, as the state keeps them."""
+    """The names of the adopted terms, as stored in the state."""
 
     purposes: tuple[TermName, ...]
     legal_bases: tuple[TermName, ...]
@@ -100,7 +101,7 @@ DEFAULT_TERMS = Terms(
     tuple(f"dpv:{name}" for name in _DPV_PURPOSES),
     tuple(f"dpv:{name}" for name in _DPV_LEGAL_BASES),
 )
-"""The terms in force until the consortium adopts a vocabulary."""
+"""The terms that apply until the consortium adopts a vocabulary."""
 
 _VOCABULARY: Decoder[Vocabulary] = Decoder(
     Vocabulary, what="vocabulary", bytes_max=DOCUMENT_BYTES_MAX
@@ -109,24 +110,31 @@ _TERMS: Decoder[Terms] = Decoder(Terms, what="terms", bytes_max=64 * 1024)
 
 
 def parse_vocabulary(document: bytes) -> Vocabulary:
-    """Read a vocabulary from its document.
+    """Parse and validate a vocabulary document.
 
-    Raises Malformed, also if terms are out of order or a broader term is missing.
+    Raises:
+        Malformed: The document is invalid, for example because its terms are unsorted or a broader
+            term is missing.
     """
-    value = _VOCABULARY.decode(document)
-    for what, terms in (("purposes", value.purposes), ("legal bases", value.legal_bases)):
+    vocabulary = _VOCABULARY.decode(document)
+    for label, terms in (
+        ("purposes", vocabulary.purposes),
+        ("legal bases", vocabulary.legal_bases),
+    ):
         names = [term.name for term in terms]
         if names != sorted(set(names)):
-            raise Malformed("vocabulary", f"{what} are not sorted by name, each once")
+            raise Malformed("vocabulary", f"{label} must be sorted by name and unique")
         for term in terms:
             if term.broader is not None and term.broader not in names:
-                raise Malformed("vocabulary", f"{term.name} narrows {term.broader}, not a term")
+                raise Malformed(
+                    "vocabulary", f"{term.name} has an unknown broader term {term.broader}"
+                )
             if term.broader == term.name:
-                raise Malformed("vocabulary", f"{term.name} narrows itself")
-    return value
+                raise Malformed("vocabulary", f"{term.name} is its own broader term")
+    return vocabulary
 
 
-def terms_of(vocabulary: Vocabulary) -> Terms:
+def term_names(vocabulary: Vocabulary) -> Terms:
     """Return the names of a vocabulary's terms."""
     return Terms(
         tuple(term.name for term in vocabulary.purposes),
@@ -134,24 +142,24 @@ def terms_of(vocabulary: Vocabulary) -> Terms:
     )
 
 
-def terms_in_force(view: View) -> Terms:
-    """Return the terms that a request may name now."""
-    return read(view, in_force_key("vocabulary"), _TERMS) or DEFAULT_TERMS
+def get_current_terms(view: View) -> Terms:
+    """Return the terms that a request may currently use."""
+    return read(view, adopted_document_key("vocabulary"), _TERMS) or DEFAULT_TERMS
 
 
-ACCESS = ("dpv:RightsFulfilment", "dpv:LegalObligation")
-"""Purpose and legal basis of a person's access to the uses of her data, in every vocabulary."""
+SUBJECT_ACCESS_TERMS = ("dpv:RightsFulfilment", "dpv:LegalObligation")
+"""The purpose and legal basis of a data subject access request, valid in every vocabulary."""
 
 
-def unknown_terms(view: View, *, purpose: str, legal_basis: str) -> Refusal | None:
-    """Explain why a request may not name these terms. Returns None if it may."""
-    if (purpose, legal_basis) == ACCESS:
+def check_terms(view: View, *, purpose: str, legal_basis: str) -> Refusal | None:
+    """Return a refusal unless the purpose and the legal basis are in the current vocabulary."""
+    if (purpose, legal_basis) == SUBJECT_ACCESS_TERMS:
         return None
-    terms = terms_in_force(view)
+    terms = get_current_terms(view)
     if purpose not in terms.purposes:
-        return Refusal("unknown-purpose", f"{purpose} is no purpose of the vocabulary in force")
+        return Refusal("unknown-purpose", f"{purpose} is not a purpose in the current vocabulary")
     if legal_basis not in terms.legal_bases:
         return Refusal(
-            "unknown-legal-basis", f"{legal_basis} is no legal basis of the vocabulary in force"
+            "unknown-legal-basis", f"{legal_basis} is not a legal basis in the current vocabulary"
         )
     return None

@@ -1,4 +1,4 @@
-# One department's node. Build from the project's root:
+# One department's node. Build from the repository root:
 #   docker build -f docker/Dockerfile -t concordat .
 ARG BASE=python:3.13-slim-trixie
 
@@ -34,7 +34,7 @@ WORKDIR /var/lib/concordat
 VOLUME /var/lib/concordat
 EXPOSE 7400 8400
 STOPSIGNAL SIGTERM
-# As node.toml says; http.client asks no proxy that Docker names in the environment.
+# Uses the address in node.toml. http.client ignores proxy variables that Docker may set.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=20s \
     CMD ["python3", "-c", "import http.client as c, ssl, tomllib; \
         http = tomllib.load(open('node.toml', 'rb')).get('http', {}); \

@@ -1,5 +1,5 @@
-# Five departments on one machine, each with a volume and an HTTP port of its own.
-# docker/README.md says how the volumes get their keys and the genesis.
+# Five departments on one machine, each with its own volume and HTTP port.
+# docker/README.md explains how to initialize the volumes with keys and the genesis.
 name: concordat
 
 x-node: &node
@@ -22,7 +22,7 @@ x-node: &node
 services:
   civil-affairs:
     <<: *node
-    build: # the image of all five
+    build: # builds the image that all five use
       context: ..
       dockerfile: docker/Dockerfile
     hostname: civil-affairs

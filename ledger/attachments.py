@@ -1,9 +1,9 @@
-"""Attachments of records: a list of ordered items, or one document.
+"""Record attachments: either an ordered list of items or a single document.
 
-Items have an RFC 6962 root, so that a single receipt of a batch can be proved alone. They may be
-withheld from a copy, and no contract reads them. A document is found by its digest and always
-stays. Contracts may read it. Nodes check both against the header when they execute the record.
-Auditors check again wherever the bytes are still held.
+Items are committed to by an RFC 6962 root, so one receipt of a batch can be proved on its own. They
+may be withheld from a copy of the ledger, and no contract reads them. A document is addressed by
+its digest and always retained, and contracts may read it. Nodes validate both kinds against the
+record header at execution. Auditors validate them again wherever the bytes are available.
 """
 
 from collections.abc import Sequence
@@ -18,10 +18,10 @@ from ledger.records import ATTACHED_BYTES_MAX, DOCUMENT_BYTES_MAX, AttachmentRef
 from ledger.tree import leaf_hashes, root_of
 
 ITEMS_MAX = 10_000
-"""Limit of the items in one attachment."""
+"""Maximum number of items in one attachment."""
 
 ITEM_BYTES_MAX = 4096
-"""Limit of one item, in bytes."""
+"""Maximum size of one item."""
 
 Items = Annotated[
     tuple[Annotated[bytes, Meta(max_length=ITEM_BYTES_MAX)], ...],
@@ -37,9 +37,13 @@ def items_root(items: Sequence[bytes]) -> bytes:
 
 
 def attach_items(items: Sequence[bytes], root: bytes | None = None) -> tuple[AttachmentRef, bytes]:
-    """Return an attachment's description for the header, and its bytes.
+    """Encode items as an attachment. Returns the reference for the header and the attached bytes.
 
-    root: `items_root`, if known. Raises Malformed if the items are too many or too long.
+    Args:
+        root: The result of `items_root`, if already computed.
+
+    Raises:
+        Malformed: There are too many items, or they are too long.
     """
     data = encode(tuple(items))
     _ITEMS.decode(data)
@@ -48,10 +52,7 @@ def attach_items(items: Sequence[bytes], root: bytes | None = None) -> tuple[Att
 
 
 def attach_document(document: bytes) -> tuple[AttachmentRef, bytes]:
-    """Return a document's description for the header, and its bytes.
-
-    Raises Malformed if too long.
-    """
+    """Return a document's reference for the header and its bytes. Raises Malformed if too long."""
     if len(document) > DOCUMENT_BYTES_MAX:
         raise Malformed("document", f"{len(document)} bytes, at most {DOCUMENT_BYTES_MAX} allowed")
     digest = sha256(document).digest()
@@ -61,14 +62,14 @@ def attach_document(document: bytes) -> tuple[AttachmentRef, bytes]:
 
 
 def parse_items(data: bytes) -> tuple[bytes, ...]:
-    """Read an attachment's items, in order. Raises Malformed."""
+    """Parse an attachment into its items, in order. Raises Malformed."""
     return _ITEMS.decode(data)
 
 
-def attached_fault(attached: AttachmentRef, data: bytes) -> str | None:
-    """Explain why attached bytes do not fit their description. Returns None if they fit."""
+def attachment_error(attached: AttachmentRef, data: bytes) -> str | None:
+    """Return why the attached bytes do not match their reference, or None if they match."""
     if len(data) != attached.size_bytes:
-        return f"the header announces {attached.size_bytes} bytes, {len(data)} came"
+        return f"the header declares {attached.size_bytes} bytes, but {len(data)} are attached"
     if attached.form == "document":
         if attached.count != 1 or len(data) > DOCUMENT_BYTES_MAX:
             return f"a document counts as 1 and has at most {DOCUMENT_BYTES_MAX} bytes"
@@ -78,5 +79,5 @@ def attached_fault(attached: AttachmentRef, data: bytes) -> str | None:
     except Malformed as error:
         return str(error)
     if len(items) != attached.count:
-        return f"the header announces {attached.count} items, {len(items)} came"
+        return f"the header declares {attached.count} items, but {len(items)} are attached"
     return None if items_root(items) == attached.digest else "the items' root differs"

@@ -1,17 +1,17 @@
-"""Entries of the Raft log, and the blocks that they make.
+"""Raft log entries and the blocks that result from executing them.
 
     entry = [time_ms, step or nil, [record bytes …]]
 
-Every committed entry makes exactly one block, even if it is empty, so height = Raft index. `step`
-changes the voters of the consensus ("enter joint", "leave joint"). It has an effect only if an
-executed block decided it. The records are the bytes as their authors' nodes sent them.
+Every committed entry produces exactly one block, even if it is empty, so height = Raft index.
+`step` is a Raft configuration change ("enter joint", "leave joint"). It takes effect only if an
+executed block has decided it. The records are the exact bytes that their authors' nodes sent.
 
-The leaves of a block are its accepted records in order, and then its own header. So every
+A block's Merkle leaves are its accepted records in order, followed by its header, so every
 checkpoint at or after the block covers the header. The header contains the previous block's hash,
-the tree before the block's first record, the state after its last record and the voters in force
-after the block.
+the tree root before the block's first record, the state root after its last record, and the voters
+in effect after the block.
 
-Genesis is height 0. It has no leaf and no header. Block 1's previous hash is the ledger id.
+Genesis is at height 0 and has no leaf and no header. Block 1's previous hash is the ledger id.
 """
 
 from hashlib import sha256
@@ -24,19 +24,21 @@ from ledger.records import LEAF_BYTES_MAX, RECORD_BYTES_MAX, RecordLeaf
 from ledger.types import Hash, Natural, NodeId
 
 ENTRY_RECORDS_MAX = 10_000
-"""Limit of the records in one entry."""
+"""Maximum number of records in one entry."""
 
 ENTRY_BYTES_MAX = 8 * 1024 * 1024
-"""Limit of one entry, in bytes; greater than the largest record."""
+"""Maximum size of one entry. Exceeds the size of the largest record."""
 
 NodeSet = Annotated[tuple[NodeId, ...], Meta(min_length=1, max_length=64)]
 
 
 class ConfigChange(Format, frozen=True):
-    """A configuration step.
+    """One step of a Raft configuration change (joint consensus).
 
-    voters: in force after it, sorted. incoming: the set that joins while joint, sorted; empty when
-    the step leaves the joint configuration.
+    Attributes:
+        voters: The voters in effect after the step, sorted.
+        incoming: The new voter set during joint consensus, sorted. Empty when the step leaves the
+            joint configuration.
     """
 
     action: Literal["enter-joint", "leave-joint"]
@@ -45,10 +47,12 @@ class ConfigChange(Format, frozen=True):
 
 
 class Entry(Format, frozen=True):
-    """The data of a Raft entry. The entry at Raft index i makes the block at height i.
+    """The payload of a Raft entry. The entry at Raft index i produces the block at height i.
 
-    time_ms: Unix time by the leader's clock. step: the change of voters that is due, if one is.
-    records: in the order received, refused ones included.
+    Attributes:
+        time_ms: Unix time by the leader's clock.
+        step: The configuration change that is due, if any.
+        records: The records in order of arrival, including those that execution refuses.
     """
 
     time_ms: Natural
@@ -62,58 +66,65 @@ class Entry(Format, frozen=True):
 _ENTRY: Decoder[Entry] = Decoder(Entry, what="entry", bytes_max=ENTRY_BYTES_MAX)
 
 
-_KEPT_MAX = 4
+_PARSE_CACHE_MAX = 4
 
-_kept: tuple[tuple[bytes, Entry], ...] = ()
-"""The entries parsed last, each with the bytes object that it came from."""
+_parse_cache: tuple[tuple[bytes, Entry], ...] = ()
+"""The most recently parsed entries, each with the bytes object it was parsed from."""
 
 
 def parse_entry(data: bytes) -> Entry:
-    """Read an entry. Its records are not parsed here. Raises Malformed.
+    """Parse an entry without parsing its records. Raises Malformed.
 
-    The same bytes object gives the same entry again. So a leader parses its entry of megabytes once
-    for all steps up to its execution.
+    Results are cached by the identity of the bytes object, so a leader parses an entry of several
+    megabytes only once between proposing and executing it.
     """
-    global _kept
-    for known, entry in _kept:
-        if known is data:
+    global _parse_cache
+    for cached_data, entry in _parse_cache:
+        if cached_data is data:
             return entry
     entry = _ENTRY.decode(data)
-    _kept = ((data, entry), *_kept[: _KEPT_MAX - 1])
+    _parse_cache = ((data, entry), *_parse_cache[: _PARSE_CACHE_MAX - 1])
     return entry
 
 
 VOTERS_MAX = 64
-"""Limit of voters in one set."""
+"""Maximum number of voters in one set."""
 
 BLOCK_HEADER_BYTES_MAX = 8192
-"""Limit of a block header, in bytes."""
+"""Maximum size of a block header."""
 
 
 class VoterSets(Format, frozen=True):
-    """The voters in force. Each set that is not empty has to agree.
+    """The voters in effect. Every non-empty set must agree.
 
-    voters: sorted by their bytes, no repeats. incoming: likewise; empty unless a change is joint.
+    Attributes:
+        voters: Node ids, sorted bytewise, without duplicates.
+        incoming: The new voter set, in the same form. Empty except during joint consensus.
     """
 
     voters: Annotated[tuple[NodeId, ...], Meta(min_length=1, max_length=VOTERS_MAX)]
     incoming: Annotated[tuple[NodeId, ...], Meta(max_length=VOTERS_MAX)] = ()
 
     def sets(self) -> tuple[tuple[NodeId, ...], ...]:
-        """Return the sets that each have to agree."""
+        """Return the non-empty sets, each of which must agree."""
         return (self.voters, self.incoming) if self.incoming else (self.voters,)
 
 
 class BlockHeader(Format, frozen=True, tag=2):
-    """One block's header, and its last leaf.
+    """A block's header, which is also the block's last Merkle leaf.
 
-    height: ≥ 1, the Raft index of its entry. previous_hash: the previous block's hash, the ledger
-    id for height 1. term: the Raft term of its entry. entry_hash: hash of the Raft entry
-    (`ledger.statements.entry_hash`), refused records included. time_ms: the entry's time, never
-    before the previous block's. tree_size: leaves before the block's first record. tree_root: the
-    Merkle tree's root at that size. state_root: the state's commitment after the block's last
-    record. voters: the sets in force after the block. record_count: accepted records; the header's
-    own leaf is not counted.
+    Attributes:
+        height: The Raft index of the block's entry, ≥ 1.
+        previous_hash: Hash of the previous block, or the ledger id at height 1.
+        term: The Raft term of the entry.
+        entry_hash: Hash of the Raft entry (`ledger.statements.entry_hash`), which also covers
+            refused records.
+        time_ms: The entry's timestamp, never earlier than that of the previous block.
+        tree_size: Number of leaves before the block's first record.
+        tree_root: Merkle tree root at that size.
+        state_root: State tree root after the block's last record.
+        voters: The voter sets in effect after the block.
+        record_count: Number of accepted records, excluding the header's own leaf.
     """
 
     version: Literal[1]
@@ -130,7 +141,7 @@ class BlockHeader(Format, frozen=True, tag=2):
     record_count: Natural
 
     def to_bytes(self) -> bytes:
-        """Return the header's leaf."""
+        """Encode the header as leaf data."""
         return encode(self)
 
 
@@ -145,20 +156,20 @@ _LEAF: Decoder[Leaf] = Decoder(
 
 
 def block_hash(header_bytes: bytes) -> bytes:
-    """Return a block's hash, 32 bytes: SHA-256 of its header's leaf."""
+    """Return a block's hash, 32 bytes: SHA-256 of its encoded header."""
     return sha256(header_bytes).digest()
 
 
 def parse_block_header(data: bytes) -> BlockHeader:
-    """Read a block header from its leaf. Raises Malformed."""
+    """Parse a block header from leaf data. Raises Malformed."""
     return _HEADER.decode(data)
 
 
 def parse_any_leaf(data: bytes) -> Leaf:
-    """Read a leaf: a record's, or a block header. Raises Malformed."""
+    """Parse leaf data as either a record leaf or a block header. Raises Malformed."""
     return _LEAF.decode(data)
 
 
 def reread_leaf(data: bytes) -> Leaf:
-    """Read a leaf that `parse_any_leaf` has accepted before, without any check."""
+    """Decode, without validation, a leaf that `parse_any_leaf` has already accepted."""
     return _LEAF.reread(data)

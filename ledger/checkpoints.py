@@ -1,13 +1,13 @@
-"""Checkpoints, one for each executed block, and the certificates that enough signatures make.
+"""Checkpoints (one per executed block) and certificates (a quorum of signatures on one).
 
     concordat/<ledger id, hex>            the origin (c2sp.org/tlog-checkpoint)
     <tree size, decimal>
     <root hash, base64>
     height <height, decimal>              an extension line
 
-Each node signs as a C2SP cosigner (c2sp.org/tlog-cosignature). Its signature covers the line
-"cosignature/v1", a line "time <Unix seconds>" and the checkpoint. Its key name is
-`<origin>/<node id, hex>`. The node id is the public key that checks the signature.
+Each node signs as a C2SP cosigner (c2sp.org/tlog-cosignature). The signature covers the line
+"cosignature/v1", a line "time <Unix seconds>" and the checkpoint. The key name is
+`<origin>/<node id, hex>`. The node id is the public key that verifies the signature.
 """
 
 import base64
@@ -30,12 +30,12 @@ ORIGIN_PREFIX = "concordat/"
 
 
 def origin(ledger_id: bytes) -> str:
-    """Return the ledger's name for transparency-log tools."""
+    """Return the origin line, which identifies the ledger to transparency-log tools."""
     return ORIGIN_PREFIX + ledger_id.hex()
 
 
 class Checkpoint(msgspec.Struct, frozen=True):
-    """The tree at the end of the block at `height`: its size, ≥ 1, and its root, 32 bytes."""
+    """The Merkle tree's size (≥ 1) and root (32 bytes) at the end of the block at `height`."""
 
     ledger_id: bytes
     height: int
@@ -51,7 +51,7 @@ class Checkpoint(msgspec.Struct, frozen=True):
 
 
 class Cosignature(Format, frozen=True):
-    """A node's signature on a checkpoint, made at `timestamp_s` (Unix seconds) by its clock."""
+    """A node's signature on a checkpoint, created at `timestamp_s` (Unix seconds) by its clock."""
 
     node_id: NodeId
     timestamp_s: Natural
@@ -59,7 +59,7 @@ class Cosignature(Format, frozen=True):
 
 
 class SignedCheckpoint(Format, frozen=True):
-    """A node's own signature on the checkpoint at the end of a block, as it sends and stores it."""
+    """A node's own signature on a block's checkpoint, in the form that it sends and stores."""
 
     height: Positive
     tree_size: Positive
@@ -78,7 +78,7 @@ SIGNED_CHECKPOINT: Decoder[SignedCheckpoint] = Decoder(
 
 
 def parse_checkpoint(text: bytes) -> Checkpoint:
-    """Read the checkpoint of any Concordat ledger from its text. Raises Malformed."""
+    """Parse the checkpoint of any Concordat ledger. Raises Malformed."""
     try:
         lines = text.decode("ascii").split("\n")
     except UnicodeDecodeError:
@@ -101,7 +101,7 @@ def parse_checkpoint(text: bytes) -> Checkpoint:
         or not 0 < checkpoint.height < 2**63
         or not 0 < checkpoint.tree_size < 2**63
     ):
-        raise Malformed("checkpoint", "it is not the one accepted spelling")
+        raise Malformed("checkpoint", "it is not canonically encoded")
     return checkpoint
 
 
@@ -111,13 +111,13 @@ def cosignature_message(checkpoint: Checkpoint, timestamp_s: int) -> bytes:
 
 
 def check_cosignature(checkpoint: Checkpoint, cosignature: Cosignature) -> bool:
-    """Return True if the named node signed this checkpoint."""
+    """Return True if the cosignature is the specified node's valid signature on the checkpoint."""
     message = cosignature_message(checkpoint, cosignature.timestamp_s)
     return verify(cosignature.node_id, message, cosignature.signature)
 
 
 def cosigner_name(ledger_id: bytes, node_id: NodeId) -> str:
-    """Return the key name of a node's signature on a note."""
+    """Return the key name under which a node signs notes."""
     return f"{origin(ledger_id)}/{node_id.hex()}"
 
 
@@ -132,9 +132,9 @@ def to_note(checkpoint: Checkpoint, cosignatures: Sequence[Cosignature]) -> Note
 
 
 def from_note(note: Note) -> tuple[Checkpoint, tuple[Cosignature, ...]]:
-    """Read a checkpoint and its nodes' cosignatures from a note. Lines of other keys are skipped.
+    """Extract the checkpoint and the nodes' cosignatures from a note, skipping lines of other keys.
 
-    No signature is checked. Raises Malformed if the text is no checkpoint.
+    Signatures are not verified. Raises Malformed if the note's text is not a checkpoint.
     """
     checkpoint = parse_checkpoint(note.text)
     prefix = origin(checkpoint.ledger_id) + "/"
@@ -157,31 +157,31 @@ def from_note(note: Note) -> tuple[Checkpoint, tuple[Cosignature, ...]]:
     return checkpoint, tuple(cosignatures)
 
 
-def contradict(one: Checkpoint, other: Checkpoint, path: Sequence[bytes] = ()) -> bool:
-    """Return True if no single ledger can have both checkpoints.
+def are_conflicting(first: Checkpoint, second: Checkpoint, path: Sequence[bytes] = ()) -> bool:
+    """Return True if the two checkpoints cannot belong to the same history (a fork).
 
-    They contradict each other if heights or sizes are equal and the rest differs, or if the higher
-    one has no larger tree (every block adds its own header). They also do if `path`, a consistency
-    path from the smaller size, leads into the larger root but to another root at the smaller size.
-    A path that does not lead into the larger root proves nothing.
+    They conflict if their heights or tree sizes are equal but the rest differs, or if the higher
+    one does not have the larger tree (every block adds at least its header). They also conflict if
+    `path`, a consistency proof from the smaller size, yields the larger root but a different root
+    at the smaller size. A path that does not yield the larger root proves nothing.
     """
-    if one.ledger_id != other.ledger_id or one == other:
+    if first.ledger_id != second.ledger_id or first == second:
         return False
-    if (one.height < other.height) is not (one.tree_size < other.tree_size) or (
-        one.height == other.height or one.tree_size == other.tree_size
+    if (first.height < second.height) is not (first.tree_size < second.tree_size) or (
+        first.height == second.height or first.tree_size == second.tree_size
     ):
         return True
-    small, large = (one, other) if one.tree_size < other.tree_size else (other, one)
+    small, large = (first, second) if first.tree_size < second.tree_size else (second, first)
     if not path:
         return False
-    return _other_old_root(small, large, path)
+    return _proves_different_old_root(small, large, path)
 
 
-def _other_old_root(small: Checkpoint, large: Checkpoint, path: Sequence[bytes]) -> bool:
-    """Return True if `path` ends in `large`'s root but starts at another old root than `small`'s.
+def _proves_different_old_root(small: Checkpoint, large: Checkpoint, path: Sequence[bytes]) -> bool:
+    """Return True if `path` yields the root of `large` but an old root other than that of `small`.
 
-    If the old tree is one complete subtree, its root is itself the first hash of the path, so the
-    path has to be given in full: path[0] is then the true old root.
+    If the old tree is a complete subtree, RFC 9162 omits its root from the proof. Here the path
+    must include it: path[0] is then the true old root.
     """
     complete = small.tree_size & (small.tree_size - 1) == 0
     start, rest = (path[0], path[1:]) if complete else (small.root, path)
@@ -197,30 +197,33 @@ def _other_old_root(small: Checkpoint, large: Checkpoint, path: Sequence[bytes])
     return new_root == large.root and old_root != small.root
 
 
-# Certificates: signatures of enough voters on a checkpoint. They prove it and all before it.
+# Certificates. A certificate proves its checkpoint and all history before it.
 #
 #     certificate = [ledger id, height, tree size, root, [[node id, timestamp, signature] …]]
 #
-# A certificate does not name the voters that had to sign it. Its checker derives them from genesis
-# and each change of voters since (`required_sets`). A ledger is valid only up to its first block
-# that changes voters and has no certificate.
+# A certificate does not list the voters that were required to sign. The verifier derives them from
+# genesis and every later change of voters (`required_sets`). A ledger is valid only up to its first
+# block that changes the voters and has no certificate.
 #
-# Only `signatures_needed` says how many signatures a set of voters needs. Genesis says how many
-# voters may lie (`Genesis.lying_voters`). Two certificates that contradict each other would share
-# more signers than that. So an honest voter would have signed both, and none does.
+# `signatures_needed` is the only definition of the quorum size. Genesis sets how many Byzantine
+# voters are tolerated (`Genesis.byzantine_voters`). Two conflicting certificates would have more
+# signers than that in common, so an honest voter would have had to sign both.
 
 CERTIFICATE_BYTES_MAX = 64 * 1024
-"""Limit of a certificate, in bytes."""
+"""Maximum size of a certificate."""
 
 SIGNERS_MAX = 128
-"""Limit of the signatures in one certificate: two sets of voters."""
+"""Maximum number of signatures in one certificate: two full voter sets."""
 
 
 class Certificate(Format, frozen=True):
-    """The signatures on one checkpoint.
+    """A quorum of voters' signatures on one checkpoint.
 
-    height, tree_size, root: the checkpoint's. signers: the cosignatures, sorted by node id, each
-    node once.
+    Attributes:
+        height: Height of the checkpoint.
+        tree_size: Tree size of the checkpoint.
+        root: Merkle tree root of the checkpoint.
+        signers: The cosignatures, sorted by node id, at most one per node.
     """
 
     ledger_id: Hash
@@ -231,7 +234,7 @@ class Certificate(Format, frozen=True):
 
     @classmethod
     def of(cls, checkpoint: Checkpoint, cosignatures: Sequence[Cosignature]) -> "Certificate":
-        """Make the certificate of a checkpoint and its cosignatures, given in any order."""
+        """Build a certificate from a checkpoint and its cosignatures, given in any order."""
         return cls(
             ledger_id=checkpoint.ledger_id,
             height=checkpoint.height,
@@ -242,16 +245,16 @@ class Certificate(Format, frozen=True):
 
     @property
     def checkpoint(self) -> Checkpoint:
-        """The checkpoint that the signatures are on."""
+        """The signed checkpoint."""
         return Checkpoint(self.ledger_id, self.height, self.tree_size, self.root)
 
     @property
     def median_s(self) -> int:
-        """The median of the signers' clocks, in Unix seconds. Of two it is the later one."""
+        """The median of the signers' timestamps, in Unix seconds (the upper median if even)."""
         return sorted(entry.timestamp_s for entry in self.signers)[len(self.signers) // 2]
 
     def to_bytes(self) -> bytes:
-        """Return the certificate as it is stored and sent."""
+        """Encode the certificate for storage and transmission."""
         return encode(self)
 
     def to_note(self) -> Note:
@@ -265,61 +268,71 @@ _CERTIFICATE: Decoder[Certificate] = Decoder(
 
 
 def parse_certificate(data: bytes) -> Certificate:
-    """Read a certificate. Only its format is checked. Raises Malformed."""
+    """Parse a certificate, validating only its encoding. Raises Malformed."""
     return _CERTIFICATE.decode(data)
 
 
 def certificate_from_note(note: Note) -> Certificate:
-    """Make a certificate of a note with all nodes' signatures on it. Raises Malformed."""
+    """Build a certificate from all node signatures on a note. Raises Malformed."""
     checkpoint, cosignatures = from_note(note)
     return Certificate.of(checkpoint, cosignatures)
 
 
-def signatures_needed(voters: int, *, lying_voters: int) -> int:
-    """Return the number of voters of one set that have to sign a block.
+def signatures_needed(voters: int, *, byzantine_voters: int) -> int:
+    """Return the quorum size for certificates: more than (voters + byzantine_voters) / 2.
 
-    That is more than (voters + lying_voters) / 2. voters: size of the set. lying_voters: voters
-    that may lie, as genesis says; 0 ≤ lying_voters < voters. Any two groups of this size share more
-    than lying_voters voters.
+    Any two quorums of this size have more than `byzantine_voters` voters in common.
+
+    Args:
+        voters: Size of the voter set.
+        byzantine_voters: Number of Byzantine voters that genesis tolerates, 0 ≤ byzantine_voters <
+            voters.
     """
-    return (voters + lying_voters) // 2 + 1
+    return (voters + byzantine_voters) // 2 + 1
 
 
 def required_sets(before: VoterSets, after: VoterSets) -> tuple[tuple[NodeId, ...], ...]:
-    """Return the sets of voters that each have to sign a block with `signatures_needed`, each once.
+    """Return the distinct voter sets that must each sign a block with a quorum.
 
-    before, after: the voters in force before and after the block. Without the old voters'
-    signatures anybody could replace them. Without the new voters' signatures nobody might be able
-    to continue the ledger.
+    Without the old voters' signatures, anyone could replace them. Without the new voters'
+    signatures, the ledger might be left with no one able to extend it.
+
+    Args:
+        before: The voters in effect before the block.
+        after: The voters in effect after it.
     """
     return tuple(dict.fromkeys(before.sets() + after.sets()))
 
 
-def check_form(
+def check_signers(
     certificate: Certificate,
     *,
     ledger_id: bytes,
     voter_sets: Sequence[Sequence[NodeId]],
-    lying_voters: int,
+    byzantine_voters: int,
 ) -> None:
-    """Check all of a certificate but its signatures. Raises CertificateRefused.
+    """Validate a certificate's ledger id, signers and quorums, without verifying signatures.
 
-    voter_sets: the sets that each have to have signed; none may be empty.
-    lying_voters: of genesis.
+    Args:
+        voter_sets: The sets that must each have signed with a quorum. None may be empty.
+        byzantine_voters: The value set by genesis.
+
+    Raises:
+        CertificateRefused: The certificate is invalid.
     """
     if certificate.ledger_id != ledger_id:
-        raise CertificateRefused("certificate", "it is another ledger's")
+        raise CertificateRefused("certificate", "it belongs to another ledger")
     signers = [entry.node_id for entry in certificate.signers]
     if signers != sorted(set(signers)):
         raise CertificateRefused("certificate", "its signers are not sorted and unique")
     if not voter_sets or not all(voter_sets):
-        raise CertificateRefused("certificate", "there are no voters to judge it by")
+        raise CertificateRefused("certificate", "there are no voters to validate it against")
     present = frozenset(signers)
     if not present.issubset(node_id for voters in voter_sets for node_id in voters):
         raise CertificateRefused("certificate", "a signer does not vote on this block")
     for voters in voter_sets:
         signed = sum(node_id in present for node_id in voters)
-        needed = signatures_needed(len(voters), lying_voters=lying_voters)
+        needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)
         if signed < needed:
             raise CertificateRefused(
                 "certificate", f"{signed} of {len(voters)} voters signed, {needed} have to"
@@ -331,15 +344,18 @@ def check_certificate(
     *,
     ledger_id: bytes,
     voter_sets: Sequence[Sequence[NodeId]],
-    lying_voters: int,
+    byzantine_voters: int,
 ) -> None:
-    """Check that these voters have certified this ledger. Raises CertificateRefused.
+    """Validate a certificate as `check_signers` does, and also verify its signatures.
 
-    voter_sets, lying_voters: as in `check_form`.
+    Raises:
+        CertificateRefused: The certificate is invalid.
     """
-    check_form(certificate, ledger_id=ledger_id, voter_sets=voter_sets, lying_voters=lying_voters)
+    check_signers(
+        certificate, ledger_id=ledger_id, voter_sets=voter_sets, byzantine_voters=byzantine_voters
+    )
     for cosignature in certificate.signers:
         if not check_cosignature(certificate.checkpoint, cosignature):
             raise CertificateRefused(
-                "certificate", f"the signature of {cosignature.node_id.hex()[:16]}… does not fit"
+                "certificate", f"the signature of {cosignature.node_id.hex()[:16]}… is invalid"
             )

@@ -1,17 +1,18 @@
-"""The canonical encoding: MessagePack with exactly one accepted form for each value.
+"""Canonical encoding: MessagePack with exactly one accepted encoding per value.
 
-Every MessagePack decoder accepts several forms of one value, say a long form of a small integer. So
-two byte strings could be the same record and have two hashes. Concordat therefore accepts bytes
-only if `encode(decode(bytes)) == bytes`, and hashes the bytes as received.
+MessagePack decoders accept several encodings of one value, such as a long form of a small integer,
+so one record could have two hashes. Concordat therefore accepts bytes only if
+`encode(decode(bytes)) == bytes`, and hashes the bytes as received.
 
-All formats are frozen `msgspec` structs written as arrays. They are tagged where several may stand
-in one place. Unknown fields, wrong types and text outside the rules below are refused. No format
-has maps or floats, so no order and no rounding can differ.
+All formats are frozen `msgspec` structs encoded as arrays, and tagged where they are members of a
+union. Unknown fields, wrong types and strings that violate the rules below are rejected. No format
+contains maps or floats, so key order and rounding cannot differ.
 
-A format grows at its end (`Format.later`), and the values of earlier versions keep their bytes.
+A format evolves by appending fields (`Format.later`), which leaves the encoding of older values
+unchanged.
 
-`Decoder` decodes one format. It does not read fields of type `msgspec.Raw`. They need a Decoder of
-their own, which also checks their encoding.
+`Decoder` decodes one format. It skips fields of type `msgspec.Raw`, which need their own `Decoder`
+to validate their encoding.
 """
 
 import re
@@ -26,19 +27,21 @@ import msgspec
 from msgspec import inspect
 
 from ledger.errors import LaterVersion, Malformed, OtherKind
-from ledger.quotas import Recent
+from ledger.quotas import GenerationalCache
 
-# The rules for text in records. They give the same result on every replica and every Python.
+# Validation rules for strings in records. They give the same result on every replica and every
+# Python version.
 #
-# Rule 1. Unicode Normalization Form C (UAX #15), so that two spellings of one name cannot differ.
-# Rule 2. Only code points that Unicode 14.0 assigns. Normalisation of assigned characters never
-#         changes (UAX #15 §3, stability), but each Python ships another Unicode, from 14.0 with
-#         3.11 to 16.0 with 3.14. Without fixed characters two honest nodes could judge one text
-#         differently.
-# Rule 3. No control characters but line feed and tab, so that what is printed is what was signed.
+# Rule 1. Unicode Normalization Form C (UAX #15), so that a name has only one representation.
+# Rule 2. Only code points assigned in Unicode 14.0. Normalization of assigned characters never
+#         changes (UAX #15 §3, stability), but each Python ships a different Unicode version, from
+#         14.0 in 3.11 to 16.0 in 3.14. Without a fixed repertoire, two honest nodes could
+#         disagree on whether a string is valid.
+# Rule 3. No control characters except line feed and tab, so that what is printed is what was
+#         signed.
 
-# First and last code points that Unicode 15.0, 15.1 and 16.0 assigned (UCD DerivedAge.txt). Python
-# 3.11 does not know them; the later Pythons up to 3.14 do, and have to refuse them as well.
+# Inclusive ranges of code points assigned in Unicode 15.0, 15.1 and 16.0 (UCD DerivedAge.txt).
+# Python 3.11 does not know them. Later versions up to 3.14 do, and must reject them too.
 _ASSIGNED_SINCE: tuple[tuple[int, int], ...] = (
     (0x897, 0x897), (0xCF3, 0xCF3), (0xECE, 0xECE), (0x1B4E, 0x1B4F),
     (0x1B7F, 0x1B7F), (0x1C89, 0x1C8A), (0x2427, 0x2429), (0x2FFC, 0x2FFF), (0x31E4, 0x31E5),
@@ -61,22 +64,22 @@ _ASSIGNED_SINCE: tuple[tuple[int, int], ...] = (
     (0x31350, 0x323AF),
 )  # fmt: skip
 MARKS_MAX = 30
-"""Limit of combining marks in a row, as in Stream-Safe Text (Unicode Standard Annex 15, part 13).
+"""Maximum number of consecutive combining marks, as in Stream-Safe Text (UAX #15 §13).
 
-Sorting n marks takes time in proportion to n².
+Normalization sorts n marks in O(n²) time.
 """
 
 _STARTS = tuple(first for first, _ in _ASSIGNED_SINCE)
 _PLAIN_ASCII = frozenset(map(chr, range(0x20, 0x7F))) | {"\n", "\t"}
 
 
-def text_fault(text: str) -> str | None:
-    """Explain which of the three rules `text` breaks. Returns None if it breaks none."""
+def text_error(text: str) -> str | None:
+    """Return which of the three rules `text` violates, or None if it is valid."""
     if text.isascii():
         if text.isprintable() or _PLAIN_ASCII.issuperset(text):
             return None
         return "it contains a control character"
-    for character in dict.fromkeys(text):  # each once, and the first fault first
+    for character in dict.fromkeys(text):  # deduplicated, in order of first occurrence
         category = unicodedata.category(character)
         if category == "Cc" and character not in _PLAIN_ASCII:
             return "it contains a control character"
@@ -90,16 +93,16 @@ def text_fault(text: str) -> str | None:
 
 
 def has_long_marks(text: str) -> bool:
-    """Return True if more than MARKS_MAX combining marks follow each other."""
+    """Return True if the string has more than MARKS_MAX consecutive combining marks."""
     if text.isascii() or len(text) <= MARKS_MAX:
         return False
-    classes = bytes(map(unicodedata.combining, text))  # 0 for a character that is no mark
+    classes = bytes(map(unicodedata.combining, text))  # 0 unless the character is a mark
     return max(map(len, classes.split(b"\0"))) > MARKS_MAX
 
 
 def _is_later_than_14(code_point: int) -> bool:
-    place = bisect_right(_STARTS, code_point) - 1
-    return place >= 0 and code_point <= _ASSIGNED_SINCE[place][1]
+    position = bisect_right(_STARTS, code_point) - 1
+    return position >= 0 and code_point <= _ASSIGNED_SINCE[position][1]
 
 
 Value = TypeVar("Value")
@@ -108,13 +111,16 @@ _ENCODER = msgspec.msgpack.Encoder()
 
 
 class Format(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
-    """Base of every format: an immutable array of fields, in the order of their definition.
+    """Base class of all formats: an immutable array of fields in definition order.
 
-    later: for each field at the end that a later version added, the rules that brought it
-    (`contracts.consortium`). Such fields have defaults. The encoding leaves out such a field if
-    this field and all fields after it have their defaults. So one format reads the values of all
-    versions, and a value that does not use the new fields has the same bytes as before. since: the
-    rules that brought the format itself, where it is one of several that may stand in one place.
+    Fields that a later version appended have defaults. The encoding omits such a field if it and
+    all fields after it have their default values. One class therefore decodes the values of all
+    versions, and a value that does not use the new fields keeps its old encoding.
+
+    Attributes:
+        later: For each appended field, the rules version that introduced it
+            (`contracts.consortium`).
+        since: The rules version that introduced the format itself, if it is a member of a union.
     """
 
     later: ClassVar[tuple[int, ...]] = ()
@@ -122,43 +128,46 @@ class Format(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 def encode(value: Any) -> bytes:
-    """Return the canonical bytes of `value`, a Format or any value that may be a part of one.
+    """Return the canonical encoding of a Format, or of any value that can be a field of one.
 
-    In an array that is no Format itself, only the first item may be one if all are.
+    A plain tuple must be homogeneous: only its first item is inspected to decide whether it
+    contains formats with appended fields.
     """
-    if type(value) in _WHOLE:
+    if type(value) in _STABLE_TYPES:
         return _ENCODER.encode(value)
     first = value
     while type(first) is tuple and first:
         first = first[0]
-    form = type(first)
-    return _ENCODER.encode(value if form in _WHOLE or _is_whole(form) else _shortened(value))
+    value_type = type(first)
+    return _ENCODER.encode(
+        value if value_type in _STABLE_TYPES or _is_stable(value_type) else _omit_defaults(value)
+    )
 
 
-_WHOLE: set[type] = set()
-"""The types, of those met so far, all of whose parts were there at first."""
+_STABLE_TYPES: set[type] = set()
+"""The types seen so far that contain no field or format added by a later version."""
 
 
-def _is_whole(form: type) -> bool:
-    """Return True if a type belongs to `_WHOLE`, and put it there."""
-    if form is tuple or _is_growing(form):
+def _is_stable(value_type: type) -> bool:
+    """Return True if a type belongs in `_STABLE_TYPES`, and if so add it."""
+    if value_type is tuple or _is_extended(value_type):
         return False
-    _WHOLE.add(form)
+    _STABLE_TYPES.add(value_type)
     return True
 
 
 @cache
-def _is_growing(form: type) -> bool:
-    return issubclass(form, msgspec.Struct) and _grows(inspect.type_info(form))
+def _is_extended(value_type: type) -> bool:
+    return issubclass(value_type, msgspec.Struct) and _has_extensions(inspect.type_info(value_type))
 
 
-def _grows(info: inspect.Type) -> bool:
-    """Return True if values of a type may have parts that were not there at first."""
-    return any(each.later or each.since > 1 for each in _formats(info))
+def _has_extensions(info: inspect.Type) -> bool:
+    """Return True if a type contains a field or format that a later version added."""
+    return any(format_type.later or format_type.since > 1 for format_type in _formats(info))
 
 
 def _formats(info: inspect.Type) -> Iterator[type[Format]]:
-    """Yield the formats of which a type consists."""
+    """Yield every format that a type contains, recursively."""
     match info:
         case inspect.StructType():
             if issubclass(info.cls, Format):
@@ -176,177 +185,193 @@ def _formats(info: inspect.Type) -> Iterator[type[Format]]:
         yield from _formats(part)
 
 
-def _shortened(value: Any) -> Any:
-    """Return a value as arrays that lack the later fields with their defaults."""
+def _omit_defaults(value: Any) -> Any:
+    """Convert a value to nested lists, omitting trailing appended fields with default values."""
     if type(value) is tuple:
-        return [_shortened(each) for each in value]
-    if type(value) in _WHOLE or _is_whole(type(value)):
+        return [_omit_defaults(item) for item in value]
+    if type(value) in _STABLE_TYPES or _is_stable(type(value)):
         return value
-    found = [getattr(value, name) for name in value.__struct_fields__]
+    fields = [getattr(value, name) for name in value.__struct_fields__]
     for _, default in reversed(_later_defaults(value)):
-        if found[-1] != default:
+        if fields[-1] != default:
             break
-        found.pop()
+        fields.pop()
     tag = value.__struct_config__.tag
-    return [*(() if tag is None else (tag,)), *map(_shortened, found)]
+    return [*(() if tag is None else (tag,)), *map(_omit_defaults, fields)]
 
 
 def _later_defaults(value: Any) -> list[tuple[int, Any]]:
-    """Return the rules that brought each later field of a struct, and its default."""
+    """Return (rules version, default) for each appended field of a struct."""
     later = value.later if isinstance(value, Format) else ()
     defaults = value.__struct_defaults__
     return list(zip(later, defaults[len(defaults) - len(later) :], strict=True))
 
 
-def rules_of(value: Any) -> int:
-    """Return the first rules under which a record may have this value: those of its newest part."""
+def required_rules_version(value: Any) -> int:
+    """Return the lowest rules version under which a record may contain this value."""
     if type(value) is tuple:
-        return max(map(rules_of, value), default=1)
-    if type(value) in _WHOLE or _is_whole(type(value)):
+        return max(map(required_rules_version, value), default=1)
+    if type(value) in _STABLE_TYPES or _is_stable(type(value)):
         return 1
-    found = [getattr(value, name) for name in value.__struct_fields__]
+    fields = [getattr(value, name) for name in value.__struct_fields__]
     later = _later_defaults(value)
     used: list[int] = [
         rules
-        for (rules, default), field in zip(later, found[len(found) - len(later) :], strict=True)
+        for (rules, default), field in zip(later, fields[len(fields) - len(later) :], strict=True)
         if field != default
     ]
-    return max(int(value.since), *used, *map(rules_of, found))
+    return max(int(value.since), *used, *map(required_rules_version, fields))
 
 
-def allowed(value: Value, rules: int) -> Value:
-    """Return a value that a record has, if it may under these rules. Raises Malformed."""
-    if type(value) not in _WHOLE and rules_of(value) > rules:
-        raise Malformed(type(value).__name__, f"it needs rules {rules_of(value)}")
+def check_rules_version(value: Value, rules: int) -> Value:
+    """Return `value` if this rules version allows it in a record. Raises Malformed otherwise."""
+    if type(value) not in _STABLE_TYPES and required_rules_version(value) > rules:
+        raise Malformed(type(value).__name__, f"it needs rules {required_rules_version(value)}")
     return value
 
 
 class Decoder(Generic[Value]):
-    """A decoder of one format.
+    """Decodes and validates one format.
 
-    what: the format's name for people, used in errors ("record", "block header").
-    bytes_max: limit of the input, in bytes. Longer input is refused unread.
-    remembered: limit of the decoded values that are kept by their bytes, so that a state value that
-    is read often is decoded once. Values are immutable.
+    Args:
+        what: Human-readable name of the format, used in errors ("record", "block header").
+        bytes_max: Maximum input size. Longer input is rejected without being parsed.
+        cache_size: Maximum number of decoded values cached by their bytes, so that a frequently
+            read state value is decoded only once. The values are immutable.
     """
 
-    __slots__ = ("_bytes_max", "_decoder", "_encode", "_find", "_known", "_numbers", "_what")
+    __slots__ = (
+        "_bytes_max",
+        "_cache",
+        "_decoder",
+        "_encode",
+        "_validate_strings",
+        "_version_fields",
+        "_what",
+    )
 
     def __init__(
-        self, form: type[Value] | Any, *, what: str, bytes_max: int, remembered: int = 0
+        self, value_type: type[Value] | Any, *, what: str, bytes_max: int, cache_size: int = 0
     ) -> None:
-        self._decoder: msgspec.msgpack.Decoder[Value] = msgspec.msgpack.Decoder(form)
+        self._decoder: msgspec.msgpack.Decoder[Value] = msgspec.msgpack.Decoder(value_type)
         self._what = what
         self._bytes_max = bytes_max
-        info = inspect.type_info(form)
-        grows = _grows(info)
-        self._encode = encode if grows else _ENCODER.encode
-        if isinstance(info, inspect.StructType) and not grows:
-            _WHOLE.add(info.cls)  # so `encode` need not inspect it again
-        self._find = _finder(info)
-        self._numbers = _numbers(info)
-        self._known: Recent[bytes, Value] | None = Recent(remembered) if remembered else None
+        info = inspect.type_info(value_type)
+        is_extended = _has_extensions(info)
+        self._encode = encode if is_extended else _ENCODER.encode
+        if isinstance(info, inspect.StructType) and not is_extended:
+            _STABLE_TYPES.add(info.cls)  # so `encode` need not inspect it again
+        self._validate_strings = _build_validator(info)
+        self._version_fields = _version_fields(info)
+        self._cache: GenerationalCache[bytes, Value] | None = (
+            GenerationalCache(cache_size) if cache_size else None
+        )
 
     def decode(self, data: bytes) -> Value:
-        """Return the value that `data` encodes.
+        """Decode and validate `data`.
 
-        Raises Malformed if `data` is too long, is not this format, is not canonical or contains
-        text that breaks the rules for text; LaterVersion if only a later version can read it.
+        Raises:
+            Malformed: The input is too long, is not in this format, is not canonical, or contains
+                an invalid string.
+            LaterVersion: Only a later version of the software can read it.
         """
-        if self._known is None:
-            return self._decoded(data)
-        known = self._known.get(data)
-        if known is None:
-            known = self._decoded(data)
-            self._known.put(data, known)
-        return known
+        if self._cache is None:
+            return self._decode_uncached(data)
+        value = self._cache.get(data)
+        if value is None:
+            value = self._decode_uncached(data)
+            self._cache.put(data, value)
+        return value
 
     def reread(self, data: bytes) -> Value:
-        """Return the value of bytes that `decode` has accepted before, without any check."""
+        """Decode, without validation, bytes that `decode` has already accepted."""
         return self._decoder.decode(data)
 
-    def _decoded(self, data: bytes) -> Value:
+    def _decode_uncached(self, data: bytes) -> Value:
         if len(data) > self._bytes_max:
             raise Malformed(self._what, f"{len(data)} bytes, at most {self._bytes_max} allowed")
         try:
             value = self._decoder.decode(data)
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            self._check_numbers(data)
+            self._check_versions(data)
             raise Malformed(self._what, str(error)) from None
         if self._encode(value) != data:
-            raise Malformed(self._what, "not the one accepted spelling of its value")
-        fault = None if self._find is None else self._find(value)
-        if fault is not None:
-            raise Malformed(self._what, fault)
+            raise Malformed(self._what, "not canonically encoded")
+        error_message = None if self._validate_strings is None else self._validate_strings(value)
+        if error_message is not None:
+            raise Malformed(self._what, error_message)
         return value
 
-    def _check_numbers(self, data: bytes) -> None:
-        """Raise LaterVersion if a number in `data` is higher than this version knows."""
-        for tag, place, name, known in self._numbers:
+    def _check_versions(self, data: bytes) -> None:
+        """Raise LaterVersion if a version field in `data` exceeds the highest known value."""
+        for tag, position, name, known in self._version_fields:
             with suppress(msgspec.MsgspecError, RecursionError, IndexError):
                 fields = msgspec.msgpack.decode(data, type=list[msgspec.Raw])
-                number = msgspec.msgpack.decode(fields[place], type=int)
+                number = msgspec.msgpack.decode(fields[position], type=int)
                 is_meant = tag is None or msgspec.msgpack.decode(fields[0]) == tag
                 if is_meant and number > known:
                     raise LaterVersion(self._what, name, number)
 
 
-def _numbers(info: inspect.Type) -> tuple[tuple[str | int | None, int, str, int], ...]:
-    """Return each field that numbers a format's versions: its type is a Literal of integers.
+def _version_fields(info: inspect.Type) -> tuple[tuple[str | int | None, int, str, int], ...]:
+    """Return the version fields of a format, which are those typed as a Literal of integers.
 
-    It comes as the format's tag, the field's place and name, and the highest known value.
+    Each is a tuple of the format's tag, the field's position, its name and its highest known value.
     """
-    found = []
-    for form in info.types if isinstance(info, inspect.UnionType) else (info,):
-        if isinstance(form, inspect.StructType):
-            for place, field in enumerate(form.fields, start=0 if form.tag is None else 1):
+    fields = []
+    for member in info.types if isinstance(info, inspect.UnionType) else (info,):
+        if isinstance(member, inspect.StructType):
+            for position, field in enumerate(member.fields, start=0 if member.tag is None else 1):
                 if isinstance(field.type, inspect.LiteralType):
-                    known = [each for each in field.type.values if isinstance(each, int)]
-                    found += [(form.tag, place, field.name, max(known))] if known else []
-    return tuple(found)
+                    known = [value for value in field.type.values if isinstance(value, int)]
+                    fields += [(member.tag, position, field.name, max(known))] if known else []
+    return tuple(fields)
 
 
-def check_name(data: bytes, form: type[msgspec.Struct], *, what: str) -> None:
-    """Raise OtherKind for a JSON file of another kind than `form`, LaterVersion for a later number.
+def check_file_kind(data: bytes, file_type: type[msgspec.Struct], *, what: str) -> None:
+    """Check the kind and version in a JSON file's first member, such as "genesis/1".
 
-    The first member names both, such as "genesis/1". Readers of proofs, whose names have two parts,
-    find the kind themselves.
+    Proof files have two-part kinds, and their parsers check the kind themselves.
+
+    Raises:
+        OtherKind: The file is of a different kind than `file_type`.
+        LaterVersion: The file has a later version number.
     """
-    info = inspect.type_info(form)
+    info = inspect.type_info(file_type)
     assert isinstance(info, inspect.StructType)
     first = info.fields[0]
     assert isinstance(first.type, inspect.LiteralType)
     family, _, known = str(first.type.values[0]).rpartition("/")
     try:
-        found = msgspec.json.decode(data, type=dict[str, Any]).get(first.encode_name)
+        declared = msgspec.json.decode(data, type=dict[str, Any]).get(first.encode_name)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         return
-    number = re.fullmatch(rf"{family}/([0-9]{{1,9}})", str(found), re.ASCII)
-    other = re.fullmatch(r"([a-z-]{1,40})/[0-9]{1,9}", str(found), re.ASCII)
+    number = re.fullmatch(rf"{family}/([0-9]{{1,9}})", str(declared), re.ASCII)
+    other = re.fullmatch(r"([a-z-]{1,40})/[0-9]{1,9}", str(declared), re.ASCII)
     if number is None and other is not None and "/" not in family:
         raise OtherKind(what, other[1])
     if number is not None and int(number[1]) > int(known):
-        raise LaterVersion(what, "format", found)
+        raise LaterVersion(what, "format", declared)
 
 
-_Finder: TypeAlias = Callable[[Any], str | None]
-"""A function that explains the first fault of any text in a decoded value, or returns None."""
+_Validator: TypeAlias = Callable[[Any], str | None]
+"""A function that returns the error of the first invalid string in a decoded value, or None."""
 
 
-def _finder(info: inspect.Type) -> _Finder | None:
-    """Make a function that looks for faults only where the format may hold text.
+def _build_validator(info: inspect.Type) -> _Validator | None:
+    """Build a validator that visits only the fields of a format that can contain strings.
 
-    Returns None if the format holds no text. The format is searched once, when its decoder is made,
-    and not again for each value.
+    Returns None if there are no such fields. The type is inspected once, when its decoder is
+    created.
     """
     match info:
         case inspect.StrType(pattern=pattern):
-            return None if _is_plain(pattern) else text_fault
+            return None if _is_plain(pattern) else text_error
         case inspect.StructType():
-            parts = [(field.name, _finder(field.type)) for field in info.fields]
-            return _in_fields([(name, find) for name, find in parts if find is not None])
+            parts = [(field.name, _build_validator(field.type)) for field in info.fields]
+            return _struct_validator([(name, find) for name, find in parts if find is not None])
         case inspect.VarTupleType():
-            return _in_items(_finder(info.item_type))
+            return _tuple_validator(_build_validator(info.item_type))
         case (
             inspect.IntType()
             | inspect.BytesType()
@@ -357,71 +382,73 @@ def _finder(info: inspect.Type) -> _Finder | None:
         ):
             return None
         case inspect.UnionType():
-            structs = [each for each in info.types if isinstance(each, inspect.StructType)]
+            structs = [member for member in info.types if isinstance(member, inspect.StructType)]
             if len(structs) == len(info.types):
-                return _of_its_type({each.cls: _finder(each) for each in structs})
-            found = [find for find in map(_finder, info.types) if find is not None]
-            if len(found) == 1 and len(info.types) == 2 and info.includes_none:
-                return _if_there(found[0])
-            return _fault_of_texts if found else None
+                return _union_validator(
+                    {member.cls: _build_validator(member) for member in structs}
+                )
+            validators = [find for find in map(_build_validator, info.types) if find is not None]
+            if len(validators) == 1 and len(info.types) == 2 and info.includes_none:
+                return _optional_validator(validators[0])
+            return _validate_all_strings if validators else None
         case _:
-            return _fault_of_texts
+            return _validate_all_strings
 
 
 _PLAIN = re.compile(r"\\A(?:[^\W_]|[_\[\]{}),?:*+-]|\((?:\?:|(?!\?))|\\\.)*\\Z", re.ASCII)
 
 
 def _is_plain(pattern: str | None) -> bool:
-    """Return True if a pattern allows nothing that the rules for text forbid.
+    """Return True if every string that matches `pattern` already satisfies the string rules.
 
-    That holds only for patterns that are bound at both ends and consist of ASCII letters, digits,
-    classes of them without exceptions, and repetitions. Such text needs no second check.
+    This is recognized only for patterns that are anchored at both ends and consist of ASCII
+    letters, digits, non-negated classes of them, and repetitions.
     """
     return pattern is not None and _PLAIN.fullmatch(pattern) is not None
 
 
-def _if_there(within: _Finder) -> _Finder:
-    return lambda value: None if value is None else within(value)
+def _optional_validator(inner: _Validator) -> _Validator:
+    return lambda value: None if value is None else inner(value)
 
 
-def _of_its_type(finders: dict[type, _Finder | None]) -> _Finder | None:
+def _union_validator(validators: dict[type, _Validator | None]) -> _Validator | None:
     def find(value: Any) -> str | None:
-        within = finders[type(value)]
-        return None if within is None else within(value)
+        inner = validators[type(value)]
+        return None if inner is None else inner(value)
 
-    return find if any(finders.values()) else None
+    return find if any(validators.values()) else None
 
 
-def _in_fields(parts: list[tuple[str, _Finder]]) -> _Finder | None:
+def _struct_validator(parts: list[tuple[str, _Validator]]) -> _Validator | None:
     def find(value: Any) -> str | None:
-        for name, within in parts:
-            fault = within(getattr(value, name))
-            if fault is not None:
-                return fault
+        for name, inner in parts:
+            error_message = inner(getattr(value, name))
+            if error_message is not None:
+                return error_message
         return None
 
     return find if parts else None
 
 
-def _in_items(within: _Finder | None) -> _Finder | None:
-    if within is None:
+def _tuple_validator(inner: _Validator | None) -> _Validator | None:
+    if inner is None:
         return None
-    wanted = within
+    validate_item = inner
 
     def find(value: Any) -> str | None:
         for item in value:
-            fault = wanted(item)
-            if fault is not None:
-                return fault
+            error_message = validate_item(item)
+            if error_message is not None:
+                return error_message
         return None
 
     return find
 
 
-def _fault_of_texts(value: object) -> str | None:
-    """Explain the first fault of any text in a decoded value. The format limits the depth."""
+def _validate_all_strings(value: object) -> str | None:
+    """Return the error of the first invalid string in a value. The format bounds the recursion."""
     if isinstance(value, str):
-        return text_fault(value)
+        return text_error(value)
     if isinstance(value, msgspec.Struct):
         parts: Any = (getattr(value, field) for field in value.__struct_fields__)
     elif isinstance(value, tuple):
@@ -431,7 +458,7 @@ def _fault_of_texts(value: object) -> str | None:
     for part in parts:
         if type(part) is bytes or type(part) is int:
             continue
-        fault = _fault_of_texts(part)
-        if fault is not None:
-            return fault
+        error_message = _validate_all_strings(part)
+        if error_message is not None:
+            return error_message
     return None

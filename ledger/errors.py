@@ -1,19 +1,22 @@
-"""The errors for bad input from outside, each with advice on what to do.
+"""Errors for invalid external input, each with a remedy.
 
-A caller's own mistake raises TypeError or ValueError. A broken invariant raises AssertionError.
+Programming errors raise TypeError or ValueError instead, and a broken invariant raises
+AssertionError.
 """
 
 
 class LedgerError(Exception):
-    """Base of every error that the ledger's formats and proofs raise.
+    """Base class of all errors raised by the ledger's formats and proofs.
 
-    what: the object at fault, as people know it. why: its fault.
+    Attributes:
+        what: Human-readable name of the invalid object.
+        why: What is wrong with it.
     """
 
-    remedy = "Ask whoever gave it to you for the original."
+    remedy = "Ask the sender for the original."
 
     def __init__(self, what: str, why: str) -> None:
-        why = " ".join(why.splitlines())  # it may quote the input, which must not add lines
+        why = " ".join(why.splitlines())  # quoted input must not inject line breaks
         super().__init__(f"{what}: {why}")
         self.what = what
         self.why = why
@@ -22,13 +25,15 @@ class LedgerError(Exception):
 class Malformed(LedgerError):
     """Bytes that are not the canonical encoding of their format."""
 
-    remedy = "It was damaged on its way or made by other software: fetch it again."
+    remedy = "It was corrupted in transit or created by other software: fetch it again."
 
 
 class LaterVersion(Malformed):
-    """Bytes that a later version of this software has to read.
+    """Bytes that only a later version of this software can read.
 
-    name: of the number that says so, such as "version". number: its value there.
+    Args:
+        name: Name of the version field, such as "version".
+        number: Its value in the input.
     """
 
     remedy = "Install a newer version of Concordat."
@@ -38,22 +43,22 @@ class LaterVersion(Malformed):
 
 
 class OtherKind(Malformed):
-    """A whole file of this software that is of another kind. kind: its name, as `genesis`."""
+    """A valid Concordat file of an unexpected kind. `kind` is the actual one, e.g. `genesis`."""
 
-    remedy = "Give another file: the command's --help says which."
+    remedy = "Pass a different file: the command's --help says which kind it expects."
 
     def __init__(self, what: str, kind: str) -> None:
         super().__init__(what, f"this is a file of the kind `{kind}`")
 
 
 class BadKey(LedgerError):
-    """A public key that the signature rule refuses: of low order, not canonical, or no point."""
+    """An invalid public key: of low order, not canonically encoded, or not on the curve."""
 
-    remedy = "Make a new key with `concordat-node init` or `concordat-node record-key new`."
+    remedy = "Generate a new key with `concordat-node init` or `concordat-node record-key new`."
 
 
 class BadSignature(LedgerError):
-    """A signature that is missing, or was not made over these bytes by the named key."""
+    """A signature that is missing, or is not the specified key's signature over these bytes."""
 
     remedy = "Compare fingerprints with the signer by telephone and ask for the file again."
 
@@ -61,13 +66,13 @@ class BadSignature(LedgerError):
 class SignatureMissing(BadSignature):
     """A genesis that not all founders have signed."""
 
-    remedy = "Take the file in which `concordat consortium merge` has joined all signatures."
+    remedy = "Use the file in which `concordat consortium merge` has combined all signatures."
 
 
 class SignedAnother(LedgerError):
-    """A genesis that a department must not sign, because it has signed another one."""
+    """A genesis that a department must not sign, because it has signed a conflicting one."""
 
-    remedy = "Sign that one. Only if all agree that nobody uses it, remove it and try again."
+    remedy = "Sign that one. Remove it and try again only if everyone agrees that it is unused."
 
 
 class ProofMismatch(LedgerError):
@@ -77,12 +82,12 @@ class ProofMismatch(LedgerError):
 
 
 class CertificateRefused(LedgerError):
-    """Signatures that do not make a certificate of this ledger."""
+    """A certificate that is not valid for this ledger."""
 
     remedy = "Do not rely on it; ask another node for its newest certificate."
 
 
 class SignatureRuleViolated(LedgerError):
-    """This machine's cryptographic library judges a known signature differently from the rule."""
+    """The installed cryptographic library failed the signature self-test."""
 
     remedy = "Do not run a node here: install the library versions of requirements.lock."

@@ -1,10 +1,11 @@
-"""Evidence against other nodes. A node keeps it for ever, so that others can judge it.
+"""Evidence of misbehaviour by other nodes. A node stores it permanently for others to evaluate.
 
     evidence = tagged array: 1 proposed twice, 2 committed replaced, 3 signed twice,
                4 signed other, 5 certified other
 
-`ProposedTwice` and `SignedTwice` prove a lie by themselves: no honest node makes both signatures.
-The others report what a node met. They become proof together with another node's ledger.
+`ProposedTwice` and `SignedTwice` prove equivocation on their own: no honest node creates both
+signatures. The others record what a node observed, and become proof in combination with another
+node's ledger. The *reporting node* is the one that stored the evidence.
 """
 
 from typing import Annotated
@@ -16,7 +17,7 @@ from ledger.codec import Decoder, Format, encode
 from ledger.types import Hash, Natural, NodeId, Signature
 
 EVIDENCE_BYTES_MAX = 2 * ENTRY_BYTES_MAX + 4096
-"""Limit of one piece of evidence, in bytes: two entries and what belongs to them."""
+"""Maximum size of one piece of evidence: two entries plus their metadata."""
 
 CheckpointText = Annotated[bytes, Meta(max_length=1024)]
 
@@ -24,8 +25,10 @@ CheckpointText = Annotated[bytes, Meta(max_length=1024)]
 class SignedProposal(Format, frozen=True):
     """A Raft entry as its leader proposed and signed it.
 
-    previous_hash: hash of the entry before it, which the signature covers too. data: the bytes of
-    an Entry. signature: over the statement `proposal`, by the proposer's proposal key.
+    Attributes:
+        previous_hash: Hash of the preceding entry, which the signature also covers.
+        data: The encoded Entry.
+        signature: Signature over the `proposal` statement, by the proposer's proposal key.
     """
 
     term: Natural
@@ -39,8 +42,9 @@ class SignedProposal(Format, frozen=True):
 class SignedText(Format, frozen=True):
     """A node's signature on a checkpoint.
 
-    text: the checkpoint's four lines (`ledger.checkpoints`). signature: cosignature, by the node's
-    checkpoint key.
+    Attributes:
+        text: The four lines of the checkpoint (`ledger.checkpoints`).
+        signature: Cosignature by the node's checkpoint key.
     """
 
     text: CheckpointText
@@ -49,9 +53,10 @@ class SignedText(Format, frozen=True):
 
 
 class ProposedTwice(Format, frozen=True, tag=1):
-    """Proof that a leader signed two proposals of one term that exclude each other.
+    """Proof that a leader signed two conflicting proposals in one term.
 
-    They are for one index, or `kept` is for the index after `refused` and does not build on it.
+    Either both have the same index, or `kept` has the index after `refused` and does not build on
+    it.
     """
 
     kept: SignedProposal
@@ -59,9 +64,10 @@ class ProposedTwice(Format, frozen=True, tag=1):
 
 
 class CommittedReplaced(Format, frozen=True, tag=2):
-    """An entry that `sender` sent to replace one that the keeper of this evidence has committed.
+    """An entry that `sender` sent to replace one that the reporting node had already committed.
 
-    Each proposal has its proposer's signature. If their terms differ, neither is a lie by itself.
+    Each proposal carries its proposer's signature. If their terms differ, neither proves
+    misbehaviour on its own.
     """
 
     sender: NodeId
@@ -70,7 +76,7 @@ class CommittedReplaced(Format, frozen=True, tag=2):
 
 
 class SignedTwice(Format, frozen=True, tag=3):
-    """Proof that a node signed two checkpoints of one height that differ."""
+    """Proof that a node signed two different checkpoints for one height."""
 
     node_id: NodeId
     one: SignedText
@@ -78,9 +84,10 @@ class SignedTwice(Format, frozen=True, tag=3):
 
 
 class SignedOther(Format, frozen=True, tag=4):
-    """A node's signature on another checkpoint than the keeper executed at that height.
+    """A node's signature on a checkpoint that differs from the reporting node's at that height.
 
-    ours: the text of the keeper's own checkpoint there.
+    Attributes:
+        ours: The text of the reporting node's own checkpoint at that height.
     """
 
     node_id: NodeId
@@ -89,11 +96,14 @@ class SignedOther(Format, frozen=True, tag=4):
 
 
 class CertifiedOther(Format, frozen=True, tag=5):
-    """A certificate that contradicts the keeper's ledger, for which the keeper stopped serving.
+    """A certificate that conflicts with the reporting node's ledger and made it stop serving.
 
-    theirs: the certificate. ours: the text of the keeper's checkpoint at `path`'s old size, or at
-    the certificate's own height if there is no path. path: RFC 9162 consistency path from the size
-    of `ours` into the certificate's root. our_certificate: the keeper's newest, if it had one.
+    Attributes:
+        theirs: The conflicting certificate.
+        ours: The text of the reporting node's checkpoint at the old size of `path`, or at the
+            certificate's height if there is no path.
+        path: RFC 9162 consistency proof from the size of `ours` to the certificate's root.
+        our_certificate: The reporting node's latest certificate, if it had one.
     """
 
     theirs: Annotated[bytes, Meta(max_length=64 * 1024)]
@@ -108,10 +118,10 @@ _EVIDENCE: Decoder[Evidence] = Decoder(Evidence, what="evidence", bytes_max=EVID
 
 
 def parse_evidence(data: bytes) -> Evidence:
-    """Read a piece of evidence. No signature in it is checked. Raises Malformed."""
+    """Parse a piece of evidence without verifying its signatures. Raises Malformed."""
     return _EVIDENCE.decode(data)
 
 
 def evidence_bytes(evidence: Evidence) -> bytes:
-    """Return a piece of evidence as it is kept."""
+    """Encode a piece of evidence for storage."""
     return encode(evidence)

@@ -1,18 +1,18 @@
-"""Genesis and enrolment: departments start a ledger without handing out a private key.
+"""Genesis and enrolment: how departments found a ledger without sharing a private key.
 
-Each department makes an *enrolment*: its name, its record keys and its nodes. Every key in it signs
-it, which shows that the department holds the private half. One person assembles the enrolments into
-a *genesis*. Every founder compares its fingerprint by telephone and signs it with a record key. A
-department or node that joins later makes an enrolment for that ledger too, and a member proposes it
-(`contracts.governance`).
+Each department creates an *enrolment* with its name, record keys and nodes. Every key in it signs
+it, as proof of possession. One person assembles the enrolments into a *genesis*. Every founder
+compares the genesis fingerprint by telephone and signs with a record key. A department or node that
+joins later also creates an enrolment, which a member then proposes (`contracts.governance`).
 
-If the voters of a ledger are lost, the remaining departments found one that *continues* it. Its
-genesis names the last certified block of the old ledger, and more than half of the departments sign
-it (`contracts.successor_ledger`).
+If a ledger's voters are lost, the remaining departments found a *successor ledger* (disaster
+recovery). Its genesis references the last certified block of the predecessor, and more than half of
+the departments must sign it (`contracts.successor_ledger`).
 
     ledger id = SHA-256(genesis bytes)
 
-Both are small JSON files that people can mail and read. Only the encoded bytes inside count.
+Both are small JSON files that can be emailed and read. Only the encoded bytes inside them are
+authoritative.
 """
 
 import base64
@@ -26,32 +26,32 @@ import msgspec
 from msgspec import Meta
 
 from ledger.checkpoints import Certificate
-from ledger.codec import Decoder, Format, check_name
+from ledger.codec import Decoder, Format, check_file_kind
 from ledger.errors import BadSignature, Malformed, SignatureMissing, SignedAnother
 from ledger.signatures import Signer, verify
 from ledger.statements import enrolment_statement, genesis_statement
 from ledger.types import Hash, Identifier, Natural, NodeId, PublicKey, Signature
 
 GENESIS_BYTES_MAX = 1024 * 1024
-"""Limit of a genesis, in bytes."""
+"""Maximum size of an encoded genesis."""
 
 GENESIS_FILE_BYTES_MAX = 4 * GENESIS_BYTES_MAX
-"""Limit of a genesis or enrolment file, in bytes of JSON."""
+"""Maximum size of a genesis or enrolment file (JSON)."""
 
 JOINING_BYTES_MAX = 3 * 1024
-"""Limit, in bytes, of the enrolment of a department or node that joins later.
+"""Maximum size of the enrolment of a department or node that joins later.
 
-A record's body contains it.
+It has to fit into a record's body.
 """
 
 JOINING_KEYS_MAX = 32
-"""Limit of the keys in such an enrolment."""
+"""Maximum number of keys in such an enrolment."""
 
 LINEAGE_MAX = 64
-"""Limit of the ledgers in a genesis file: the one that it founds, and those that it continues."""
+"""Maximum number of ledgers in a genesis file: the new one and all its predecessors."""
 
-LYING_VOTERS = "lying-voters"
-"""The setting on which certificates depend (`ledger.checkpoints`). Only genesis sets it."""
+BYZANTINE_VOTERS = "byzantine-voters"
+"""The setting that determines the certificate quorum (`ledger.checkpoints`). Fixed at genesis."""
 
 Title = Annotated[str, Meta(min_length=1, max_length=200)]
 Address = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9.\[\]:-]{1,253}:[0-9]{1,5}\Z")]
@@ -60,7 +60,9 @@ Address = Annotated[str, Meta(pattern=r"\A[A-Za-z0-9.\[\]:-]{1,253}:[0-9]{1,5}\Z
 class RecordKey(Format, frozen=True):
     """A key with which a department signs records.
 
-    holder: the office or service that has it, never a person: it stays on the ledger for ever.
+    Attributes:
+        holder: The office or service that holds the key. Never a person, because it stays on the
+            ledger permanently.
     """
 
     key: PublicKey
@@ -68,11 +70,14 @@ class RecordKey(Format, frozen=True):
 
 
 class NodeDescription(Format, frozen=True):
-    """One node: its four public keys, each for one purpose, and its address for peers.
+    """A node's four single-purpose public keys and its peer address.
 
-    node_id: the checkpoint key, which *is* the node's id. proposal_key: signs what the node
-    proposes as a leader. tls_key: the node's in TLS. publication_key: signs the node's own log of
-    the ledger, for transparency-log tools. rpc_address: host:port for peers.
+    Attributes:
+        node_id: The checkpoint key, which also serves as the node's id.
+        proposal_key: Signs the entries that the node proposes as leader.
+        tls_key: Authenticates the node in TLS.
+        publication_key: Signs the node's own log of the ledger, for transparency-log tools.
+        rpc_address: The host:port at which peers connect.
     """
 
     node_id: NodeId
@@ -82,16 +87,20 @@ class NodeDescription(Format, frozen=True):
     rpc_address: Address
 
     def keys(self) -> tuple[bytes, ...]:
-        """Return every key in the order of the fields."""
+        """Return all keys in field order."""
         return (self.node_id, self.proposal_key, self.tls_key, self.publication_key)
 
 
 class EnrolledDepartment(Format, frozen=True):
     """A member of the consortium.
 
-    department: its short name. title: its full name. record_keys: the keys that sign its records.
-    An enrolment has at least one. nodes: those that it runs. recovery_key: enrols a new record key
-    for it (`key.recover`); its private half is on paper. None for no new one.
+    Attributes:
+        department: Short name.
+        title: Full name.
+        record_keys: The keys that sign its records. An enrolment has at least one.
+        nodes: The nodes that it runs.
+        recovery_key: Key that can enrol a new record key (`key.recover`). The private key is stored
+            on paper. None if no new recovery key is enrolled.
     """
 
     department: Identifier
@@ -101,18 +110,20 @@ class EnrolledDepartment(Format, frozen=True):
     recovery_key: PublicKey | None = None
 
     def keys(self) -> tuple[bytes, ...]:
-        """Return every key of the department: record keys, its nodes' keys, the recovery key."""
+        """Return all of the department's keys: record keys, node keys, then the recovery key."""
         record_keys = tuple(entry.key for entry in self.record_keys)
         recovery = () if self.recovery_key is None else (self.recovery_key,)
         return record_keys + tuple(key for node in self.nodes for key in node.keys()) + recovery
 
 
 class Enrolment(Format, frozen=True):
-    """A department's request to take part.
+    """A department's request to join a ledger.
 
-    It goes to the person who assembles the genesis, or to a member who proposes it.
+    It is sent to the person who assembles the genesis, or to a member who proposes it.
 
-    ledger_id: the ledger to join; 32 zero bytes for founders. created_ms: Unix time.
+    Attributes:
+        ledger_id: The ledger to join, or 32 zero bytes for founders.
+        created_ms: Unix time.
     """
 
     version: Literal[1]
@@ -122,10 +133,12 @@ class Enrolment(Format, frozen=True):
 
 
 class SignedEnrolment(Format, frozen=True):
-    """An enrolment that travels in a record's body.
+    """An enrolment embedded in a record's body.
 
-    enrolment: its bytes. signatures: over the statement `enrolment`, one by each key of the
-    department: its record keys, its nodes' keys in the order of their fields, its recovery key.
+    Attributes:
+        enrolment: The encoded enrolment.
+        signatures: One signature over the `enrolment` statement by each of the department's keys:
+            its record keys, its nodes' keys in field order, then its recovery key.
     """
 
     enrolment: Annotated[bytes, Meta(max_length=JOINING_BYTES_MAX)]
@@ -133,18 +146,21 @@ class SignedEnrolment(Format, frozen=True):
 
 
 class Setting(Format, frozen=True):
-    """A number that the consortium agreed on (`contracts.consortium.SETTINGS`)."""
+    """A numeric consortium setting (`contracts.consortium.SETTINGS`)."""
 
     name: Identifier
     value: Natural
 
 
 class Predecessor(Format, frozen=True):
-    """The ledger that a genesis continues.
+    """The ledger that a successor ledger continues.
 
-    certificate: of its last certified block. The new ledger goes on from that block's height, tree
-    and state. earlier: ids of the ledgers that it continued itself, oldest first. suspended:
-    departments that decide nothing until ballots resume them; sorted.
+    Attributes:
+        certificate: Certificate of its last certified block. The successor starts from that block's
+            height, tree and state.
+        earlier: Ids of its own predecessors, oldest first.
+        suspended: Departments that take no part in decisions until a governance vote reinstates
+            them, sorted.
     """
 
     certificate: Certificate
@@ -153,19 +169,22 @@ class Predecessor(Format, frozen=True):
 
 
 class Genesis(Format, frozen=True):
-    """The first height: the members, the voters and the settings.
+    """The initial configuration of a ledger: its members, voters and settings.
 
-    A ledger may continue another one (`contracts.successor_ledger`). Then `departments` are those
-    in force at the end of the old ledger, also without any key, and `settings` those of the old
-    genesis that no ballots change. The others go on with the state.
+    For a successor ledger (`contracts.successor_ledger`), `departments` are the members at the end
+    of the predecessor, including those without any key, and `settings` are those of the old genesis
+    that governance cannot change. The other settings carry over with the state.
 
-    No key stands in it twice. All departments together have at most 64 nodes.
+    No key occurs twice. All departments together have at most 64 nodes.
 
-    created_ms: Unix time. departments: sorted by short name, each once. voters: sorted, each once,
-    and each a node of some department. settings: sorted by name, each once; the others have their
-    defaults. suite: the cryptography of the whole ledger. 1 is Ed25519 with SHA-256. Another suite
-    gets another number; its keys, signatures and hashes may have other lengths. continues: the old
-    ledger.
+    Attributes:
+        created_ms: Unix time.
+        departments: The members, sorted by short name, without duplicates.
+        voters: Ids of departments' nodes, sorted, without duplicates.
+        settings: Sorted by name, without duplicates. Omitted settings have their defaults.
+        suite: The cipher suite of the whole ledger. 1 is Ed25519 with SHA-256. Another suite would
+            get another number, and its keys, signatures and hashes may have other lengths.
+        continues: The predecessor, if this is a successor ledger.
     """
 
     later = (1,)
@@ -181,17 +200,17 @@ class Genesis(Format, frozen=True):
 
     @property
     def height(self) -> int:
-        """The height at which the ledger begins. Its first block has the next one."""
+        """The height at which the ledger starts. Its first block is at the next height."""
         return 0 if self.continues is None else self.continues.certificate.height
 
     @property
-    def lying_voters(self) -> int:
-        """The number of voters that may lie without a second certificate for one height."""
-        return next((entry.value for entry in self.settings if entry.name == LYING_VOTERS), 0)
+    def byzantine_voters(self) -> int:
+        """The number of Byzantine voters tolerated without two certificates for one height."""
+        return next((entry.value for entry in self.settings if entry.name == BYZANTINE_VOTERS), 0)
 
 
 class FounderSignature(Format, frozen=True):
-    """A founder's signature over `genesis_statement`, made with one of its record keys."""
+    """A founder's signature over `genesis_statement`, by one of its record keys."""
 
     department: Identifier
     key: PublicKey
@@ -232,19 +251,20 @@ def fingerprint(digest: bytes) -> str:
 
 @dataclass(frozen=True, slots=True)
 class GenesisFile:
-    """A genesis with its founders' signatures. An auditor has to trust nothing else.
+    """A genesis with its founders' signatures. This is an auditor's only trust anchor.
 
-    before: the genesis file of the ledger that this one continues, if any.
+    Attributes:
+        predecessor: The genesis file of the ledger that this one continues, if any.
     """
 
     genesis: Genesis
     genesis_bytes: bytes
     signatures: tuple[FounderSignature, ...]
-    before: "GenesisFile | None" = None
+    predecessor: "GenesisFile | None" = None
 
     @property
     def ledger_id(self) -> bytes:
-        """SHA-256 of the genesis' bytes, 32 bytes."""
+        """SHA-256 of the encoded genesis, 32 bytes."""
         return sha256(self.genesis_bytes).digest()
 
     @property
@@ -254,12 +274,12 @@ class GenesisFile:
 
     @property
     def lineage(self) -> "tuple[GenesisFile, ...]":
-        """This file, and those of all ledgers that it continues, oldest first."""
-        return (*(() if self.before is None else self.before.lineage), self)
+        """The genesis files of all predecessors, oldest first, followed by this one."""
+        return (*(() if self.predecessor is None else self.predecessor.lineage), self)
 
     @property
     def voting(self) -> tuple[str, ...]:
-        """The departments whose nodes vote at first."""
+        """The departments whose nodes are the initial voters."""
         voters = set(self.genesis.voters)
         return tuple(
             entry.department
@@ -275,31 +295,38 @@ class GenesisFile:
         return _GenesisJson(
             concordat="genesis/1",
             fingerprint=self.fingerprint,
-            genesis=_to_text(self.genesis_bytes),
+            genesis=_to_base64(self.genesis_bytes),
             signatures=tuple(
                 {
                     "department": entry.department,
                     "key": entry.key.hex(),
-                    "signature": _to_text(entry.signature),
+                    "signature": _to_base64(entry.signature),
                 }
                 for entry in self.signatures
             ),
-            continues=None if self.before is None else self.before._json(),
+            continues=None if self.predecessor is None else self.predecessor._json(),
         )
 
     def signed(self, department: str, signer: Signer) -> "GenesisFile":
-        """Return the file with a founder's signature alone. Raises BadSignature if it has no such
-        key."""
+        """Return a copy of the file that carries only this founder's signature.
+
+        Raises:
+            BadSignature: The key is not enrolled for the department.
+        """
         signature = signer.sign(genesis_statement(self.ledger_id))
-        made = replace(
+        result = replace(
             self, signatures=(FounderSignature(department, signer.public_key, signature),)
         )
-        made.check_signatures()
-        return made
+        result.check_signatures()
+        return result
 
     def merged(self, others: "Iterable[GenesisFile]") -> "GenesisFile":
-        """Return the file with the signatures of copies, too. Raises BadSignature, or Malformed if
-        one is no copy."""
+        """Return the file with the signatures of other copies of it added.
+
+        Raises:
+            BadSignature: A signature is invalid.
+            Malformed: One of the files contains a different genesis.
+        """
         signatures = {entry.department: entry for entry in self.signatures}
         for other in others:
             if other.genesis_bytes != self.genesis_bytes:
@@ -308,21 +335,31 @@ class GenesisFile:
                     f"they differ: the fingerprints are {self.fingerprint} and {other.fingerprint}",
                 )
             signatures |= {entry.department: entry for entry in other.signatures}
-        made = replace(self, signatures=tuple(entry for _, entry in sorted(signatures.items())))
-        made.check_signatures()
-        return made
+        result = replace(self, signatures=tuple(entry for _, entry in sorted(signatures.items())))
+        result.check_signatures()
+        return result
 
-    def joined(self, kept: "GenesisFile", name: str) -> "GenesisFile":
-        """Return a continuation with the signatures that a department has kept on a copy of it.
+    def merged_with_stored(self, stored: "GenesisFile", name: str) -> "GenesisFile":
+        """Check this successor genesis against one signed earlier, and merge them if they are
+        copies.
 
-        With two different ones, two groups could each continue the ledger. kept: the newest that
-        the department has signed. name: of that file. Raises SignedAnother if it is not a copy, and
-        not of a ledger that this file continues. Raises BadSignature if it is damaged.
+        If a department signed two different successors, two groups could each continue the ledger.
+
+        Args:
+            stored: The latest genesis file that the department has signed.
+            name: Name of that file, for errors.
+
+        Raises:
+            SignedAnother: `stored` has the same origin but is neither a copy nor a predecessor of
+                this file.
+            BadSignature: `stored` is corrupt.
         """
-        own, known = ([file.ledger_id for file in each.lineage] for each in (self, kept))
-        if own[0] == known[0] and own[: len(known)] != known:
-            raise SignedAnother(name, "the department has signed another continuation")
-        return self.merged([kept]) if own == known else self
+        lineage, stored_lineage = (
+            [file.ledger_id for file in source.lineage] for source in (self, stored)
+        )
+        if lineage[0] == stored_lineage[0] and lineage[: len(stored_lineage)] != stored_lineage:
+            raise SignedAnother(name, "the department has signed another successor ledger")
+        return self.merged([stored]) if lineage == stored_lineage else self
 
     def missing_founders(self) -> tuple[str, ...]:
         """Return the departments of the genesis that have not signed yet, in order."""
@@ -333,50 +370,53 @@ class GenesisFile:
 
     @property
     def signatures_missing(self) -> int:
-        """The number of signatures that the file still needs.
+        """The number of signatures still required.
 
-        Every founder has to sign. A ledger that continues another one needs more than half of the
-        departments. So two groups cannot both continue it.
+        Every founder must sign a new ledger. A successor ledger needs more than half of the
+        departments, so that two groups cannot both continue the same ledger.
         """
         count = len(self.genesis.departments)
         needed = count if self.genesis.continues is None else count // 2 + 1
         return max(0, needed - (count - len(self.missing_founders())))
 
     def check(self) -> None:
-        """Check that enough founders have signed, and that the ledger continues the one before.
+        """Verify that enough founders have signed and that the link to any predecessor is valid.
 
-        Raises BadSignature with the names of those who have not signed, or Malformed.
+        Raises:
+            BadSignature: A signature is invalid or missing. The message lists who has not signed.
+            Malformed: The genesis does not match its predecessor.
         """
-        self._check_continued()
+        self._check_predecessor()
         if self.signatures_missing:
             missing = ", ".join(self.missing_founders())
-            if self.before is None:
+            if self.predecessor is None:
                 raise SignatureMissing("genesis", f"not signed by {missing}")
-            few = f"{self.signatures_missing} more needed"
-            raise BadSignature("genesis", f"not signed by {missing}; {few}")
+            shortfall = f"{self.signatures_missing} more needed"
+            raise BadSignature("genesis", f"not signed by {missing}; {shortfall}")
         self.check_signatures()
 
-    def _check_continued(self) -> None:
-        """Check the genesis against that of the ledger that it continues. Raises as `check`."""
-        continues, before = self.genesis.continues, self.before
-        if continues is None or before is None:
-            if continues is not None or before is not None:
-                raise Malformed("genesis", "the file lacks the genesis of the ledger before")
+    def _check_predecessor(self) -> None:
+        """Validate the genesis against that of its predecessor. Raises like `check`."""
+        continues, predecessor = self.genesis.continues, self.predecessor
+        if continues is None or predecessor is None:
+            if continues is not None or predecessor is not None:
+                raise Malformed("genesis", "the file lacks the genesis of the predecessor")
             return
-        before.check()
-        ids = tuple(file.ledger_id for file in before.lineage)
+        predecessor.check()
+        ids = tuple(file.ledger_id for file in predecessor.lineage)
         if (*continues.earlier, continues.certificate.ledger_id) != ids:
-            raise Malformed("genesis", "its certificate is not of the ledger that it continues")
-        lying, allowed = self.genesis.lying_voters, before.genesis.lying_voters
-        if lying != allowed:
+            raise Malformed("genesis", "its certificate does not belong to its predecessor")
+        tolerated, allowed = self.genesis.byzantine_voters, predecessor.genesis.byzantine_voters
+        if tolerated != allowed:
             raise Malformed(
-                "genesis", f"it sets {LYING_VOTERS} = {lying}, the ledger before has {allowed}"
+                "genesis",
+                f"it sets {BYZANTINE_VOTERS} = {tolerated}, its predecessor has {allowed}",
             )
 
     def check_signatures(self) -> None:
-        """Check the signatures that are there, at most one a department. Raises BadSignature.
+        """Verify the signatures that are present, at most one per department. Raises BadSignature.
 
-        Record keys count. So do recovery keys, if the ledger continues another one.
+        Record keys may sign. For a successor ledger, recovery keys may sign too.
         """
         statement = genesis_statement(self.ledger_id)
         keys: dict[str, set[bytes]] = {}
@@ -392,7 +432,7 @@ class GenesisFile:
                 )
             seen.add(entry.department)
             if not verify(entry.key, statement, entry.signature):
-                raise BadSignature("genesis", f"the signature of {entry.department} does not fit")
+                raise BadSignature("genesis", f"the signature of {entry.department} is invalid")
 
 
 @dataclass(frozen=True, slots=True)
@@ -413,8 +453,8 @@ class EnrolmentFile:
         content = _EnrolmentJson(
             concordat="enrolment/1",
             fingerprint=self.fingerprint,
-            enrolment=_to_text(self.enrolment_bytes),
-            signatures=tuple(_to_text(signature) for signature in self.signatures),
+            enrolment=_to_base64(self.enrolment_bytes),
+            signatures=tuple(_to_base64(signature) for signature in self.signatures),
         )
         return msgspec.json.format(msgspec.json.encode(content), indent=2) + b"\n"
 
@@ -429,10 +469,7 @@ class EnrolmentFile:
         return SignedEnrolment(self.enrolment_bytes, self.signatures)
 
     def check(self) -> None:
-        """Check that every key has signed, which shows who holds its private half.
-
-        Raises BadSignature.
-        """
+        """Verify that every key has signed (proof of possession). Raises BadSignature."""
         keys = self.enrolment.department.keys()
         if len(keys) != len(self.signatures):
             raise BadSignature("enrolment", f"{len(keys)} keys but {len(self.signatures)} signed")
@@ -443,10 +480,7 @@ class EnrolmentFile:
 
 
 def parse_genesis(data: bytes) -> Genesis:
-    """Read a genesis. Order and uniqueness are checked, keys and rules are not.
-
-    Raises Malformed.
-    """
+    """Parse a genesis. Validates order and uniqueness, not keys or settings. Raises Malformed."""
     genesis = _GENESIS.decode(data)
     names = [entry.department for entry in genesis.departments]
     settings = [setting.name for setting in genesis.settings]
@@ -465,18 +499,18 @@ def parse_genesis(data: bytes) -> Genesis:
 
 
 def parse_genesis_file(data: bytes) -> GenesisFile:
-    """Read a genesis file. Founders' signatures are not checked. Raises Malformed."""
-    content = _json(data, _GenesisJson, "genesis file")
+    """Parse a genesis file without verifying the founders' signatures. Raises Malformed."""
+    content = _parse_json(data, _GenesisJson, "genesis file")
     count, oldest = 1, content
     while oldest.continues is not None:
         count, oldest = count + 1, oldest.continues
-    if count > LINEAGE_MAX:  # the parser calls itself for each ledger
+    if count > LINEAGE_MAX:  # bounds the recursion below
         raise Malformed("genesis file", f"{count} ledgers, at most {LINEAGE_MAX} are allowed")
-    return _genesis_file(content)
+    return _build_genesis_file(content)
 
 
-def _genesis_file(content: _GenesisJson) -> GenesisFile:
-    genesis_bytes = _from_text(content.genesis, "genesis file")
+def _build_genesis_file(content: _GenesisJson) -> GenesisFile:
+    genesis_bytes = _from_base64(content.genesis, "genesis file")
     signatures = []
     for entry in content.signatures:
         try:
@@ -485,7 +519,7 @@ def _genesis_file(content: _GenesisJson) -> GenesisFile:
                     [
                         entry["department"],
                         bytes.fromhex(entry["key"]),
-                        _from_text(entry["signature"], "genesis file"),
+                        _from_base64(entry["signature"], "genesis file"),
                     ],
                     FounderSignature,
                 )
@@ -494,51 +528,53 @@ def _genesis_file(content: _GenesisJson) -> GenesisFile:
             raise Malformed(
                 "genesis file", f"a founder's signature is unreadable: {error}"
             ) from None
-    before = None if content.continues is None else _genesis_file(content.continues)
-    parsed = GenesisFile(parse_genesis(genesis_bytes), genesis_bytes, tuple(signatures), before)
+    predecessor = None if content.continues is None else _build_genesis_file(content.continues)
+    parsed = GenesisFile(
+        parse_genesis(genesis_bytes), genesis_bytes, tuple(signatures), predecessor
+    )
     if content.fingerprint != parsed.fingerprint:
-        raise Malformed("genesis file", "its fingerprint is not that of its genesis")
+        raise Malformed("genesis file", "its fingerprint does not match its genesis")
     return parsed
 
 
 def parse_enrolment_file(data: bytes) -> EnrolmentFile:
-    """Read an enrolment file. Its signatures are not checked. Raises Malformed."""
-    content = _json(data, _EnrolmentJson, "enrolment file")
-    enrolment_bytes = _from_text(content.enrolment, "enrolment file")
-    signatures = tuple(_from_text(text, "enrolment file") for text in content.signatures)
-    parsed = EnrolmentFile(_enrolment(enrolment_bytes), enrolment_bytes, signatures)
+    """Parse an enrolment file without verifying its signatures. Raises Malformed."""
+    content = _parse_json(data, _EnrolmentJson, "enrolment file")
+    enrolment_bytes = _from_base64(content.enrolment, "enrolment file")
+    signatures = tuple(_from_base64(text, "enrolment file") for text in content.signatures)
+    parsed = EnrolmentFile(_parse_enrolment(enrolment_bytes), enrolment_bytes, signatures)
     if content.fingerprint != parsed.fingerprint:
-        raise Malformed("enrolment file", "its fingerprint is not that of its content")
+        raise Malformed("enrolment file", "its fingerprint does not match its content")
     return parsed
 
 
 def open_enrolment(signed: SignedEnrolment) -> EnrolmentFile:
-    """Read the enrolment in a record's body. Signatures are not checked. Raises Malformed."""
-    return EnrolmentFile(_enrolment(signed.enrolment), signed.enrolment, signed.signatures)
+    """Parse the enrolment in a record's body without verifying its signatures. Raises Malformed."""
+    return EnrolmentFile(_parse_enrolment(signed.enrolment), signed.enrolment, signed.signatures)
 
 
-def _enrolment(data: bytes) -> Enrolment:
+def _parse_enrolment(data: bytes) -> Enrolment:
     enrolment = _ENROLMENT.decode(data)
     if not enrolment.department.record_keys:
         raise Malformed("enrolment", "it has no record key")
     return enrolment
 
 
-def _json(data: bytes, form: type[_Content], what: str) -> _Content:
+def _parse_json(data: bytes, file_type: type[_Content], what: str) -> _Content:
     if len(data) > GENESIS_FILE_BYTES_MAX:
         raise Malformed(what, f"{len(data)} bytes, at most {GENESIS_FILE_BYTES_MAX} allowed")
     try:
-        return msgspec.json.decode(data, type=form)
+        return msgspec.json.decode(data, type=file_type)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        check_name(data, form, what=what)
+        check_file_kind(data, file_type, what=what)
         raise Malformed(what, str(error)) from None
 
 
-def _to_text(data: bytes) -> str:
+def _to_base64(data: bytes) -> str:
     return base64.b64encode(data).decode("ascii")
 
 
-def _from_text(text: str, what: str) -> bytes:
+def _from_base64(text: str, what: str) -> bytes:
     try:
         return base64.b64decode(text.encode("ascii"), validate=True)
     except (binascii.Error, UnicodeEncodeError):

@@ -1,13 +1,13 @@
-"""C2SP signed notes: a short text, and signature lines to which anybody can add.
+"""C2SP signed notes: a short text followed by signature lines, to which anyone can append.
 
     <text, one or more lines, each ending in a line feed>
     <empty line>
     — <key name> <base64 of (key id ‖ signature)>
 
 The key id is the first 4 bytes of SHA-256(key name ‖ 0x0A ‖ signature type ‖ public key). The types
-used here are 0x01 (Ed25519 over the text) and 0x04 (a cosignature with a timestamp). A verifier
-skips lines of keys that it does not know, so every reader chooses the keys that it trusts.
-Source: c2sp.org/signed-note.
+used here are 0x01 (Ed25519 over the text) and 0x04 (a timestamped cosignature). A verifier ignores
+lines of unknown keys, so each verifier chooses which keys to trust. Specification:
+c2sp.org/signed-note.
 """
 
 import base64
@@ -22,20 +22,17 @@ ED25519_TYPE = 0x01
 COSIGNATURE_TYPE = 0x04
 
 NOTE_BYTES_MAX = 1024 * 1024
-"""Limit of a note, in bytes."""
+"""Maximum size of a note."""
 
 SIGNATURES_MAX = 1_100
-"""Limit of the signature lines on one note."""
+"""Maximum number of signature lines on one note."""
 
 _DASH = "\u2014 "
 
 
 @dataclass(frozen=True, slots=True)
 class NoteSignature:
-    """One signature line.
-
-    key_id: 4 bytes. signature: its length depends on its type.
-    """
+    """One signature line. `key_id` has 4 bytes. The length of `signature` depends on its type."""
 
     key_name: str
     key_id: bytes
@@ -44,13 +41,13 @@ class NoteSignature:
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """A note. text: ends with a line feed; signatures are over exactly these bytes."""
+    """A signed note. `text` ends with a line feed, and the signatures cover exactly these bytes."""
 
     text: bytes
     signatures: tuple[NoteSignature, ...]
 
     def to_bytes(self) -> bytes:
-        """Return the note as it is stored and sent."""
+        """Encode the note for storage and transmission."""
         lines = [
             f"{_DASH}{line.key_name} "
             f"{base64.b64encode(line.key_id + line.signature).decode('ascii')}\n"
@@ -60,19 +57,19 @@ class Note:
 
 
 def key_id(key_name: str, signature_type: int, public_key: bytes) -> bytes:
-    """Return the 4 bytes by which a reader finds the key of a signature line."""
+    """Return the 4-byte id that identifies the key of a signature line."""
     data = key_name.encode() + b"\n" + bytes([signature_type]) + public_key
     return sha256(data).digest()[:4]
 
 
 def verifier_key(key_name: str, signature_type: int, public_key: bytes) -> str:
-    """Return a key as note tools take it: name+hex key id+base64 of (type ‖ public key)."""
+    """Format a verifier key for note tools: name+hex key id+base64 of (type ‖ public key)."""
     encoded = base64.b64encode(bytes([signature_type]) + public_key).decode("ascii")
     return f"{key_name}+{key_id(key_name, signature_type, public_key).hex()}+{encoded}"
 
 
 def parse_note(data: bytes) -> Note:
-    """Read a note. No signature is checked. Raises Malformed."""
+    """Parse a note without verifying its signatures. Raises Malformed."""
     if len(data) > NOTE_BYTES_MAX:
         raise Malformed("note", f"{len(data)} bytes, at most {NOTE_BYTES_MAX} allowed")
     try:
@@ -88,7 +85,7 @@ def parse_note(data: bytes) -> Note:
 
 
 def signature_lines(lines: Sequence[str]) -> tuple[NoteSignature, ...]:
-    """Read signature lines, given without line feeds. Nothing is checked. Raises Malformed."""
+    """Parse signature lines, given without line feeds, without verifying them. Raises Malformed."""
     if len(lines) > SIGNATURES_MAX:
         raise Malformed("note", f"{len(lines)} signatures, at most {SIGNATURES_MAX} allowed")
     signatures = []
@@ -101,6 +98,6 @@ def signature_lines(lines: Sequence[str]) -> tuple[NoteSignature, ...]:
         except (binascii.Error, UnicodeEncodeError):
             raise Malformed("note", "a signature line is not base64") from None
         if len(raw) < 5 or base64.b64encode(raw).decode("ascii") != encoded:
-            raise Malformed("note", "a signature line is too short or spelled in a second way")
+            raise Malformed("note", "a signature line is too short or not canonically encoded")
         signatures.append(NoteSignature(name, raw[:4], raw[4:]))
     return tuple(signatures)

@@ -1,7 +1,8 @@
-"""The checks of Merkle tree proofs (RFC 9162 §2.1.3.2 and §2.1.4.2).
+"""Verification of Merkle inclusion and consistency proofs (RFC 9162 §2.1.3.2 and §2.1.4.2).
 
-This module builds no proof. A proof that is too long, too short, or leads to another root raises
-ProofMismatch. So do sizes and indexes outside their range, because they come with the proof.
+`ledger.tree` builds the proofs. A proof that is too long, too short or leads to a different root
+raises ProofMismatch. So do out-of-range sizes and indexes, because they are part of the untrusted
+proof.
 """
 
 from collections.abc import Sequence
@@ -19,9 +20,14 @@ def check_inclusion(
     proof: Sequence[bytes],
     root: bytes,
 ) -> None:
-    """Check that a leaf is at `leaf_index` of the tree with `tree_size` leaves and `root`.
+    """Verify a Merkle inclusion proof (RFC 9162 §2.1.3.2).
 
-    Raises ProofMismatch otherwise (RFC 9162 §2.1.3.2).
+    Args:
+        leaf_index: Position of the leaf, 0 ≤ leaf_index < tree_size.
+        proof: Sibling hashes of 32 bytes each, from the leaf upwards.
+
+    Raises:
+        ProofMismatch: The proof is malformed or leads to a different root.
     """
     derived = root_from_inclusion(
         leaf_hash=leaf_hash, leaf_index=leaf_index, tree_size=tree_size, proof=proof
@@ -33,10 +39,7 @@ def check_inclusion(
 def root_from_inclusion(
     *, leaf_hash: bytes, leaf_index: LeafIndex, tree_size: TreeSize, proof: Sequence[bytes]
 ) -> bytes:
-    """Return the root that an inclusion proof leads to, 32 bytes.
-
-    Raises ProofMismatch if malformed.
-    """
+    """Compute the root (32 bytes) from an inclusion proof. Raises ProofMismatch if malformed."""
     if not 0 <= leaf_index < tree_size:
         raise ProofMismatch("inclusion proof", f"no leaf {leaf_index} in a tree of {tree_size}")
     _check_hashes("inclusion proof", (leaf_hash, *proof))
@@ -67,10 +70,10 @@ def check_consistency(
     new_root: bytes,
     proof: Sequence[bytes],
 ) -> None:
-    """Check that the tree of `old_size` is a prefix of the tree of `new_size`, by their roots.
+    """Verify that the old tree is a prefix of the new tree (RFC 9162 §2.1.4.2).
 
-    0 < old_size ≤ new_size, because every tree begins with the empty one. Equal sizes take no
-    hashes. Raises ProofMismatch otherwise (RFC 9162 §2.1.4.2).
+    Requires 0 < old_size ≤ new_size, since the empty tree is trivially a prefix of every tree. If
+    the sizes are equal, the proof must be empty. Raises ProofMismatch if the proof is invalid.
     """
     if old_size == new_size and old_size > 0:
         if proof:
@@ -90,13 +93,14 @@ def check_consistency(
 def roots_from_consistency(
     *, old_size: TreeSize, old_root: bytes, new_size: TreeSize, proof: Sequence[bytes]
 ) -> tuple[bytes, bytes]:
-    """Return both roots that a consistency proof leads to: (at old_size, at new_size), 32 bytes
-    each.
+    """Compute the old and the new root, 32 bytes each, from a consistency proof.
 
-    0 < old_size < new_size. If the old tree is a complete subtree of the new one, old_root starts
-    the path and is one of its hashes. A path that leads into a known new root but to another old
-    root is evidence that two statements contradict each other. Raises ProofMismatch if the path has
-    a wrong length.
+    Requires 0 < old_size < new_size. If the old tree is a complete subtree of the new one,
+    `old_root` is prepended to the proof. A proof that yields a known new root but a different old
+    root is evidence that two signed statements conflict.
+
+    Raises:
+        ProofMismatch: The proof has the wrong length.
     """
     if not 0 < old_size < new_size:
         raise ProofMismatch("consistency proof", f"{old_size} leaves do not grow to {new_size}")
@@ -131,4 +135,4 @@ def roots_from_consistency(
 
 def _check_hashes(what: str, hashes: Sequence[bytes]) -> None:
     if any(len(digest) != HASH_BYTES for digest in hashes):
-        raise ProofMismatch(what, f"a hash in it has not {HASH_BYTES} bytes")
+        raise ProofMismatch(what, f"one of its hashes is not {HASH_BYTES} bytes long")

@@ -1,11 +1,11 @@
-"""Containers with a limit: a cache that forgets, and shares of a limit that several owners take.
+"""Bounded containers: a cache, and fair division of a limit among several owners.
 
-`Recent` keeps recently used values.
+`GenerationalCache` approximates an LRU cache.
 
-`FairQuota` lets an owner hold at most as much as is then still free. So one alone gets half, two
-get a third each, and so on. A newcomer always finds room. Owners need not be known beforehand.
-`FairEvictionIndex` does the same for things that newer ones replace. `shared` chooses the things of
-a list that has room for some.
+`FairQuota` lets an owner use at most as much as remains free afterwards. A single owner can
+therefore use half, two owners a third each, and so on. Capacity is always left for a new owner, and
+owners need not be known in advance. `FairEvictionIndex` applies the same rule to items that newer
+ones evict. `select_fairly` truncates a list in round-robin order by owner.
 """
 
 from collections import Counter
@@ -18,14 +18,14 @@ Value = TypeVar("Value")
 Owner = TypeVar("Owner", bound=Hashable)
 
 
-class Recent(Generic[Key, Value]):
-    """A cache of at most `limit` values by key (limit ≥ 2). No value may be None.
+class GenerationalCache(Generic[Key, Value]):
+    """An approximate LRU cache of at most `limit` values (limit ≥ 2). Values must not be None.
 
-    Values that are found or put go into the young generation. When that is full, it becomes the old
-    one, and the values of the former old one are forgotten. Each operation costs one or two
-    look-ups, and values in frequent use stay.
+    Values that are read or written go into the young generation. When that is full, it replaces the
+    old generation, whose values are evicted. Each operation costs one or two dictionary lookups,
+    and frequently used values stay cached.
 
-    Invariant: each of both generations has at most limit / 2 values.
+    Invariant: each generation has at most limit / 2 values.
     """
 
     __slots__ = ("_generation_max", "_old", "_young")
@@ -36,7 +36,7 @@ class Recent(Generic[Key, Value]):
         self._old: dict[Key, Value] = {}
 
     def get(self, key: Key) -> Value | None:
-        """Return the value at `key`, or None if there is none or it was forgotten."""
+        """Return the cached value, or None on a miss."""
         value = self._young.get(key)
         if value is None:
             value = self._old.get(key)
@@ -45,7 +45,7 @@ class Recent(Generic[Key, Value]):
         return value
 
     def put(self, key: Key, value: Value) -> None:
-        """Keep a value as the one used last."""
+        """Cache a value as the most recently used."""
         young = self._young
         if len(young) >= self._generation_max:
             self._old, self._young = young, {key: value}
@@ -54,122 +54,129 @@ class Recent(Generic[Key, Value]):
 
 
 class FairQuota(Generic[Owner]):
-    """Amounts that owners hold of one limit, in any unit.
+    """Tracks how much of a shared limit each owner uses, in any unit.
 
-    total: the limit. It may change at any time; nobody has to give anything back for that.
-    used: the sum of all amounts. Invariant: owners that hold nothing are not kept.
+    Invariant: owners with zero usage are not stored.
+
+    Attributes:
+        total: The limit. It may change at any time, which does not revoke existing usage.
+        used: The sum of all owners' usage.
     """
 
-    __slots__ = ("_held", "total", "used")
+    __slots__ = ("_usage", "total", "used")
 
     def __init__(self, total: int) -> None:
         self.total = total
-        self._held: dict[Owner, int] = {}
+        self._usage: dict[Owner, int] = {}
         self.used = 0
 
     def __len__(self) -> int:
-        """Return the number of owners that hold something."""
-        return len(self._held)
+        """Return the number of owners with non-zero usage."""
+        return len(self._usage)
 
-    def held(self, owner: Owner) -> int:
-        """Return the amount that an owner holds."""
-        return self._held.get(owner, 0)
+    def usage(self, owner: Owner) -> int:
+        """Return the amount that an owner currently uses."""
+        return self._usage.get(owner, 0)
 
-    def has_room(self, owner: Owner, size: int = 1) -> bool:
-        """Return True if `size` more, size ≥ 0, fit into an owner's share."""
-        return self._held.get(owner, 0) <= self.total - self.used - size
+    def has_capacity(self, owner: Owner, size: int = 1) -> bool:
+        """Return True if the owner's quota allows `size` more (size ≥ 0)."""
+        return self._usage.get(owner, 0) <= self.total - self.used - size
 
-    def take(self, owner: Owner, size: int = 1) -> bool:
-        """Give `size` more to an owner. Returns False if that exceeds its share."""
-        if not self.has_room(owner, size):
+    def acquire(self, owner: Owner, size: int = 1) -> bool:
+        """Add `size` to an owner's usage. Returns False if that would exceed its quota."""
+        if not self.has_capacity(owner, size):
             return False
-        self._held[owner] = self._held.get(owner, 0) + size
+        self._usage[owner] = self._usage.get(owner, 0) + size
         self.used += size
         return True
 
-    def give_back(self, owner: Owner, size: int = 1) -> None:
-        """Take `size` back from an owner, which must hold as much."""
-        left = self._held.get(owner, 0) - size
-        assert left >= 0, "nobody gives back more than it holds"
+    def release(self, owner: Owner, size: int = 1) -> None:
+        """Subtract `size` from an owner's usage, which must be at least that large."""
+        remaining = self._usage.get(owner, 0) - size
+        assert remaining >= 0, "released more than was acquired"
         self.used -= size
-        if left:
-            self._held[owner] = left
+        if remaining:
+            self._usage[owner] = remaining
         else:
-            self._held.pop(owner, None)
+            self._usage.pop(owner, None)
 
     def clear(self) -> None:
-        """Take everything back from all owners."""
-        self._held.clear()
+        """Reset the usage of all owners to zero."""
+        self._usage.clear()
         self.used = 0
 
 
 class FairEvictionIndex(Generic[Key, Owner]):
-    """Keys of kept things, with a fair share for each owner. New things replace the owner's oldest.
+    """Tracks the keys of stored items under a fair quota, evicting an owner's oldest items first.
 
-    count_max, size_max: limits for all things together, size in any unit.
+    Args:
+        count_max: Maximum number of items of all owners together.
+        size_max: Maximum total size, in any unit.
     """
 
     def __init__(self, *, count_max: int, size_max: int) -> None:
         self._counts: FairQuota[Owner] = FairQuota(count_max)
         self._sizes: FairQuota[Owner] = FairQuota(size_max)
         self._owners: dict[Key, Owner] = {}
-        self._of: dict[Owner, dict[Key, int]] = {}
+        self._sizes_by_owner: dict[Owner, dict[Key, int]] = {}
 
     def __contains__(self, key: Key) -> bool:
         return key in self._owners
 
     def add(self, key: Key, owner: Owner, size: int) -> list[Key]:
-        """Add a thing, which replaces one of the same key.
+        """Add an item, replacing any with the same key.
 
-        Returns the keys of removed things: older ones of this owner, or `key` itself if it is
-        larger than the owner's share.
+        Returns:
+            The evicted keys: older items of this owner, or `key` itself if it exceeds the owner's
+                quota.
         """
         self.remove(key)
         sizes = self._sizes
-        if size > sizes.total - sizes.used + sizes.held(owner):
+        if size > sizes.total - sizes.used + sizes.usage(owner):
             return [key]
-        gone: list[Key] = []
-        while not (self._counts.has_room(owner) and sizes.has_room(owner, size)):
-            if owner not in self._of:
-                return [*gone, key]
-            gone.append(next(iter(self._of[owner])))
-            self.remove(gone[-1])
-        self._counts.take(owner)
-        sizes.take(owner, size)
+        evicted: list[Key] = []
+        while not (self._counts.has_capacity(owner) and sizes.has_capacity(owner, size)):
+            if owner not in self._sizes_by_owner:
+                return [*evicted, key]
+            evicted.append(next(iter(self._sizes_by_owner[owner])))
+            self.remove(evicted[-1])
+        self._counts.acquire(owner)
+        sizes.acquire(owner, size)
         self._owners[key] = owner
-        self._of.setdefault(owner, {})[key] = size
-        return gone
+        self._sizes_by_owner.setdefault(owner, {})[key] = size
+        return evicted
 
     def remove(self, key: Key) -> None:
-        """Remove a thing, if it is there."""
+        """Remove an item if it is present."""
         owner = self._owners.pop(key, None)
         if owner is None:
             return
-        mine = self._of[owner]
-        self._sizes.give_back(owner, mine.pop(key))
-        self._counts.give_back(owner)
-        if not mine:
-            del self._of[owner]
+        owned = self._sizes_by_owner[owner]
+        self._sizes.release(owner, owned.pop(key))
+        self._counts.release(owner)
+        if not owned:
+            del self._sizes_by_owner[owner]
 
 
-def shared(
-    things: Iterable[Value], limit: int, *, owner_of: Callable[[Value], Owner]
+def select_fairly(
+    items: Iterable[Value], limit: int, *, owner_of: Callable[[Value], Owner]
 ) -> list[Value]:
-    """Return at most `limit` things, in their order: the first of each owner before any second."""
+    """Select at most `limit` items round-robin by owner, preserving their order."""
     seen: Counter[Owner] = Counter()
     ranked = []
-    for place, each in enumerate(things):
-        owner = owner_of(each)
-        ranked.append((seen[owner], place, each))
+    for position, item in enumerate(items):
+        owner = owner_of(item)
+        ranked.append((seen[owner], position, item))
         seen[owner] += 1
-    chosen = nsmallest(limit, ranked, key=lambda one: one[:2])
-    return [each for _, _, each in sorted(chosen, key=lambda one: one[1])]
+    chosen = nsmallest(limit, ranked, key=lambda rank: rank[:2])
+    return [item for _, _, item in sorted(chosen, key=lambda rank: rank[1])]
 
 
-def first_to_go(owners: Mapping[Key, Owner]) -> Key:
-    """Return the key to remove for a new thing: the oldest of the owner that has most.
+def select_eviction(owners: Mapping[Key, Owner]) -> Key:
+    """Return the key to evict: the oldest item of the owner that has the most items.
 
-    owners: of each thing, the oldest first; not empty.
+    Args:
+        owners: The owner of each item, oldest item first. Must not be empty.
     """
-    most, _ = Counter(owners.values()).most_common(1)[0]
-    return next(key for key, owner in owners.items() if owner == most)
+    largest_owner, _ = Counter(owners.values()).most_common(1)[0]
+    return next(key for key, owner in owners.items() if owner == largest_owner)

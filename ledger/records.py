@@ -3,13 +3,13 @@
     header    = [version, ledger id, kind, department, actor, key, created, valid until, nonce,
                  body, attached]                                       at most 8 KiB
     leaf      = [1, header bytes, signature]                            the Merkle leaf
-    record    = [leaf bytes, attached bytes or nil]                     what travels
-    record id = of the header and its time                              `ledger.store_keys`
+    record    = [leaf bytes, attached bytes or nil]                     the wire format
+    record id = derived from the header and its timestamp               `ledger.store_keys`
 
-The tree contains the leaf alone. The leaf has the digest of the attachment (`ledger.attachments`),
-which can therefore be withheld while every proof still holds. The header names the record key that
-signs it, so the bytes alone show whether the signature is *valid*. The contracts
-decide from the state just before the record whether the key is *authorised*.
+The Merkle tree contains only the leaf. The leaf contains the digest of the attachment
+(`ledger.attachments`), so the attachment can be withheld without invalidating any proof. The header
+includes the record key that signs it, so the bytes alone show whether the signature is *valid*. The
+contracts decide whether the key is *authorized*, from the state just before the record.
 """
 
 from typing import Annotated, Literal
@@ -24,19 +24,19 @@ from ledger.store_keys import record_id
 from ledger.types import Hash, Identifier, Natural, PublicKey, Signature
 
 HEADER_BYTES_MAX = 8192
-"""Limit of a record header, in bytes. A request for 256 fields fits, with texts in Chinese."""
+"""Maximum size of a record header. Enough for a request for 256 fields with Chinese text."""
 
 LEAF_BYTES_MAX = HEADER_BYTES_MAX + 80
-"""Limit of a leaf, in bytes: the header, its signature and their framing."""
+"""Maximum size of a leaf: the header, its signature and their framing."""
 
 ATTACHED_BYTES_MAX = 4 * 1024 * 1024
-"""Limit of an attachment, in bytes."""
+"""Maximum size of an attachment."""
 
 DOCUMENT_BYTES_MAX = 256 * 1024
-"""Limit of a document, in bytes."""
+"""Maximum size of a document."""
 
 RECORD_BYTES_MAX = LEAF_BYTES_MAX + ATTACHED_BYTES_MAX + 16
-"""Limit of a whole record, in bytes."""
+"""Maximum size of a whole record."""
 
 Nonce = Annotated[bytes, Meta(min_length=16, max_length=16)]
 Kind = Annotated[str, Meta(pattern=r"\A[a-z][a-z-]{0,30}\.[a-z][a-z-]{0,30}\Z")]
@@ -44,11 +44,13 @@ Actor = Annotated[str, Meta(min_length=1, max_length=128)]
 
 
 class AttachmentRef(Format, frozen=True):
-    """The header's description of the bytes that are attached to it.
+    """A record header's reference to its attachment.
 
-    form: a list of ordered items, or a document. digest: the items' RFC 6962 root, or the
-    document's SHA-256. count: number of items, ≥ 1; 1 for a document. size_bytes: length of the
-    attached bytes.
+    Attributes:
+        form: Whether the attachment is an ordered list of items or a document.
+        digest: The RFC 6962 root of the items, or the SHA-256 of the document.
+        count: Number of items, ≥ 1. It is 1 for a document.
+        size_bytes: Length of the attached bytes.
     """
 
     form: Literal["items", "document"]
@@ -58,13 +60,20 @@ class AttachmentRef(Format, frozen=True):
 
 
 class RecordHeader(Format, frozen=True):
-    """The part of a record that its author signs. `ledger.records` gives the whole record's layout.
+    """The part of a record that its author signs. See `ledger.records` for the full layout.
 
-    ledger_id: the ledger it is for. kind: which contract judges it. department: the author. actor:
-    the acting person or app under a pseudonym, which only the department can resolve. key: the
-    Ed25519 record key that signs, in full. created_ms: Unix time. valid_until_ms: Unix time; the
-    record is not executed after it. nonce: a key uses each nonce once. body: the kind's own format
-    (`contracts.registry`), in place and not as bytes. attached: describes the attachment.
+    Attributes:
+        ledger_id: The ledger that the record is intended for.
+        kind: Selects the contract that validates and executes the record.
+        department: The author.
+        actor: Pseudonym of the acting person or application. Only the department can resolve it.
+        key: The full Ed25519 record key that signs.
+        created_ms: Unix time.
+        valid_until_ms: Unix time after which the record is no longer executed.
+        nonce: Replay protection. A key uses each nonce once.
+        body: The format specific to the kind (`contracts.registry`), embedded inline rather than as
+            a byte string.
+        attached: Reference to the attachment, if any.
     """
 
     version: Literal[1]
@@ -81,9 +90,9 @@ class RecordHeader(Format, frozen=True):
 
 
 class _RereadHeader(RecordHeader, frozen=True):
-    """A header whose bytes were accepted before.
+    """A header whose bytes have already been validated.
 
-    Its names are not matched again, which would take twice as long as all the rest.
+    It skips the pattern checks on names, which take twice as long as the rest of decoding.
     """
 
     kind: str
@@ -91,9 +100,11 @@ class _RereadHeader(RecordHeader, frozen=True):
 
 
 class RecordLeaf(Format, frozen=True, tag=1):
-    """A signed header: the Merkle leaf of a record.
+    """A signed header, which is the Merkle leaf of a record.
 
-    header: the record header's bytes. signature: over the statement `record`, by the header's key.
+    Attributes:
+        header: The encoded record header.
+        signature: Signature over the `record` statement, by the key in the header.
     """
 
     header: Annotated[bytes, Meta(max_length=HEADER_BYTES_MAX)]
@@ -116,10 +127,12 @@ _ENVELOPE: Decoder[_Envelope] = Decoder(_Envelope, what="record", bytes_max=RECO
 
 
 class Record(msgspec.Struct, frozen=True, gc=False):
-    """A parsed record, with the very bytes that it was read from.
+    """A parsed record, together with the exact bytes it was parsed from.
 
-    leaf_bytes: the Merkle leaf's data. header_bytes: what `record_id` hashes.
-    attached: the attached bytes, or None if none came with the header.
+    Attributes:
+        leaf_bytes: The data of the Merkle leaf.
+        header_bytes: The encoded header, from which `record_id` is derived.
+        attached: The attached bytes, or None if they were not included.
     """
 
     header: RecordHeader
@@ -134,40 +147,43 @@ class Record(msgspec.Struct, frozen=True, gc=False):
         return record_statement(self.header.ledger_id, self.header_bytes)
 
     def to_bytes(self) -> bytes:
-        """Return the whole record as it is sent."""
+        """Encode the whole record for transmission."""
         return record_bytes(self.leaf_bytes, self.attached)
 
 
 def parse_record(data: bytes) -> Record:
-    """Read a record. Its signature and its attachment are not checked.
+    """Parse a record without verifying its signature or attachment.
 
-    Raises Malformed if any layer is not canonical.
+    Raises:
+        Malformed: One of its layers is not canonically encoded.
     """
     envelope = _ENVELOPE.decode(data)
-    return _record(envelope.leaf, envelope.attached)
+    return _parse_record_leaf(envelope.leaf, envelope.attached)
 
 
 def record_bytes(leaf_bytes: bytes, attached: bytes | None) -> bytes:
-    """Return a whole record as it is sent, made of its Merkle leaf and its attachment."""
+    """Encode a whole record from its Merkle leaf and its attachment."""
     return encode(_Envelope(leaf_bytes, attached))
 
 
 def parse_leaf(leaf_bytes: bytes) -> Record:
-    """Read a record from its Merkle leaf alone, without attachment. Raises Malformed."""
-    return _record(leaf_bytes, None)
+    """Parse a record from its Merkle leaf, without the attachment. Raises Malformed."""
+    return _parse_record_leaf(leaf_bytes, None)
 
 
 def record_of_leaf(leaf: RecordLeaf, leaf_bytes: bytes) -> Record:
-    """Make a record of a leaf that was decoded from `leaf_bytes`. Raises Malformed."""
-    return _made(leaf, leaf_bytes, None)
+    """Build a record from a leaf that was decoded from `leaf_bytes`. Raises Malformed."""
+    return _build_record(leaf, leaf_bytes, None)
 
 
 def reread_record(
     leaf: RecordLeaf, leaf_bytes: bytes, record_id: bytes, attached: bytes | None
 ) -> Record:
-    """Make the record that `record_of_leaf` made of the same bytes before, without any check.
+    """Rebuild, without validation, a record that `record_of_leaf` has already accepted.
 
-    record_id: the id from then. attached: the record's checked attachment, None if it is not held.
+    Args:
+        record_id: The id computed then.
+        attached: The validated attachment, or None if it is not available.
     """
     return Record(
         header=_REREAD.reread(leaf.header),
@@ -179,11 +195,11 @@ def reread_record(
     )
 
 
-def _record(leaf_bytes: bytes, attached: bytes | None) -> Record:
-    return _made(_LEAF.decode(leaf_bytes), leaf_bytes, attached)
+def _parse_record_leaf(leaf_bytes: bytes, attached: bytes | None) -> Record:
+    return _build_record(_LEAF.decode(leaf_bytes), leaf_bytes, attached)
 
 
-def _made(leaf: RecordLeaf, leaf_bytes: bytes, attached: bytes | None) -> Record:
+def _build_record(leaf: RecordLeaf, leaf_bytes: bytes, attached: bytes | None) -> Record:
     header = _HEADER.decode(leaf.header)
     if attached is not None and header.attached is None:
         raise Malformed("record", "bytes are attached that its header does not announce")
@@ -200,6 +216,6 @@ def _made(leaf: RecordLeaf, leaf_bytes: bytes, attached: bytes | None) -> Record
 def assemble_record(
     header: RecordHeader, signature: bytes, *, attached: bytes | None = None
 ) -> Record:
-    """Make the record of a header and its author's signature over `record_statement`."""
+    """Build a record from a header and its author's signature over `record_statement`."""
     header_bytes = encode(header)
-    return _record(encode(RecordLeaf(header_bytes, signature)), attached)
+    return _parse_record_leaf(encode(RecordLeaf(header_bytes, signature)), attached)

@@ -1,19 +1,19 @@
-"""The signature rule: every node checks every Ed25519 signature by it.
+"""Ed25519 signing, and the verification rules that every node applies to every signature.
 
-Ed25519 (RFC 8032) libraries disagree about edge cases. On 165 of the 914 signatures of the CCTV
-collection the two libraries that this project installs give different answers. Replicas that
-disagree about one signature fork. The rule is libsodium's together with a check at enrolment:
+Ed25519 (RFC 8032) libraries disagree on edge cases: the two that this project installs differ on
+165 of the 914 CCTV test vectors. Replicas that disagree on a single signature would fork. The rules
+are those of libsodium, plus a check at enrolment:
 
 1. S < L (RFC 8032 §5.1.7 step 1).
-2. The key A and the point R are in their one canonical encoding.
-3. R is not of low order, the identity included.
-4. A is of prime order. `check_public_key` checks this when a key is enrolled. `verify` refuses only
-   keys of low order, so a signature is valid only with an enrolled key.
-5. The equation without the cofactor holds: the encoding of S·B − k·A equals R byte for byte.
+2. The key A and the point R are canonically encoded.
+3. R is not of low order, which includes the identity.
+4. A is of prime order. `check_public_key` checks this when a key is enrolled. `verify` rejects
+   only keys of low order, so its result is meaningful only for an enrolled key.
+5. The cofactorless equation holds: the encoding of S·B − k·A equals R byte for byte.
 
-With A of prime order, rules 1, 2 and 5 leave no mixed-order R that could pass, so a library with
-the cofactored equation would accept the same signatures for an honest signer. `self_test` checks
-vectors at start, and a node does not run where one differs.
+With A of prime order, rules 1, 2 and 5 exclude every mixed-order R, so a library that uses the
+cofactored equation would accept the same signatures from an honest signer. `self_test` checks test
+vectors at startup, and a node does not run if one fails.
 """
 
 from functools import lru_cache
@@ -28,8 +28,8 @@ PUBLIC_KEY_BYTES = 32
 SIGNATURE_BYTES = 64
 SEED_BYTES = 32
 
-KEYS_REMEMBERED = 4_096
-"""Limit of the keys whose validity is remembered, because each proof checks a genesis."""
+KEY_CACHE_SIZE = 4_096
+"""Size of the cache of key validity checks. Verifying a proof checks every key in a genesis."""
 
 
 def verify(public_key: bytes, message: bytes, signature: bytes) -> bool:
@@ -44,28 +44,28 @@ def verify(public_key: bytes, message: bytes, signature: bytes) -> bool:
 
 
 def check_public_key(public_key: bytes) -> None:
-    """Check a key by rules 2 and 4: canonical, on the curve, of prime order. Raises BadKey."""
+    """Validate a key by rules 2 and 4: canonical, on the curve, of prime order. Raises BadKey."""
     if len(public_key) != PUBLIC_KEY_BYTES:
         raise BadKey("public key", f"{len(public_key)} bytes instead of {PUBLIC_KEY_BYTES}")
     if not _is_valid_point(public_key):
-        raise BadKey("public key", "it is no canonical point of prime order")
+        raise BadKey("public key", "it is not a canonical point of prime order")
 
 
-@lru_cache(KEYS_REMEMBERED)
+@lru_cache(KEY_CACHE_SIZE)
 def _is_valid_point(public_key: bytes) -> bool:
     return nacl.bindings.crypto_core_ed25519_is_valid_point(public_key)
 
 
 def sign(seed: bytes, message: bytes) -> bytes:
-    """Sign `message` with the private key of a seed, 32 bytes. Returns a 64-byte signature.
+    """Sign `message` with the private key derived from a 32-byte seed. Returns 64 bytes.
 
-    Signing is deterministic (RFC 8032 §5.1.6). Keep a `Signer` to sign often.
+    Signing is deterministic (RFC 8032 §5.1.6). Reuse a `Signer` to sign repeatedly.
     """
     return Signer(seed).sign(message)
 
 
 class Signer:
-    """A private key that signs. The expanded key is derived once."""
+    """An Ed25519 private key. The expanded key is derived once."""
 
     __slots__ = ("_secret", "public_key")
 
@@ -126,18 +126,18 @@ _VECTORS = (
 
 
 _MIXED = bytes.fromhex(32 * "99")
-"""The base point and the point of order 2, added. Some releases of libsodium take it for a point of
-prime order (CVE-2025-69277)."""
+"""The sum of the base point and the point of order 2. Some libsodium releases wrongly accept it as
+a point of prime order (CVE-2025-69277).
+"""
 
 
 def self_test() -> None:
-    """Check that known signatures and keys are judged by the rule.
-
-    Raises SignatureRuleViolated otherwise.
-    """
+    """Run the known-answer tests of the verification rules. Raises SignatureRuleViolated."""
     if _is_valid_point(_MIXED):
-        raise SignatureRuleViolated("cryptographic library", "it takes keys of mixed order")
+        raise SignatureRuleViolated("cryptographic library", "it accepts keys of mixed order")
     for vector in _VECTORS:
         key, signature = bytes.fromhex(vector.public_key), bytes.fromhex(vector.signature)
         if verify(key, vector.message, signature) is not vector.valid:
-            raise SignatureRuleViolated("cryptographic library", f"it misjudges: {vector.why}")
+            raise SignatureRuleViolated(
+                "cryptographic library", f"it fails the test vector: {vector.why}"
+            )

@@ -1,7 +1,7 @@
 """The state tree: a Merkle prefix tree over all keys and values of the state.
 
-This module makes and checks proofs, which define the tree's hashes, and reads and writes the pages
-in which a store keeps the tree.
+This module builds and verifies state proofs, which define the tree's hashes, and reads and writes
+the pages in which the tree is stored.
 """
 
 from collections.abc import Callable, Mapping
@@ -15,21 +15,22 @@ from msgspec import Meta
 from ledger import store_keys
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed, ProofMismatch
-from ledger.quotas import Recent
-from ledger.store_keys import place_of
+from ledger.quotas import GenerationalCache
+from ledger.store_keys import hash_key
 from ledger.types import Hash, Height
 
-# Hashes of the state tree, and checks of its proofs.
+# Hashing and proof verification.
 #
-# The tree is a binary trie over the keys' places (`ledger.store_keys`), 32 bytes that are mostly
-# SHA-256(key). Otherwise it is the prefix tree of the IETF's KEYTRANS:
+# The tree is a binary trie over 32-byte key hashes (`ledger.store_keys.hash_key`), which are mostly
+# SHA-256(key). In other respects it is the prefix tree of IETF KEYTRANS:
 #
-#     nothing       EMPTY, 32 zero bytes
-#     one key       SHA-256(0x01 ‖ place ‖ SHA-256(value)), wherever its prefix is unique
-#     two or more   SHA-256(0x02 ‖ left ‖ right), by the next bit of the key's place
+#     no key        EMPTY, 32 zero bytes
+#     one key       SHA-256(0x01 ‖ key hash ‖ SHA-256(value)), wherever its prefix is unique
+#     two or more   SHA-256(0x02 ‖ left ‖ right), split by the next bit of the key hash
 #
-# A proof follows the key's bits from the root. It ends at the key's own leaf (presence), at nothing
-# or at another key's leaf (absence, because two keys there would have made a fork).
+# A proof follows the bits of the key hash from the root. It ends at the key's own leaf (presence),
+# or at an empty subtree or another key's leaf (absence, because two keys there would have formed a
+# branch).
 
 EMPTY = bytes(32)
 """Hash of an empty subtree."""
@@ -37,38 +38,42 @@ EMPTY = bytes(32)
 DEPTH_MAX = 256
 
 
-def leaf_commitment(place: bytes, value_hash: bytes) -> bytes:
+def leaf_commitment(key_hash: bytes, value_hash: bytes) -> bytes:
     """Return the hash of a subtree with one key, 32 bytes."""
-    return sha256(b"\x01" + place + value_hash).digest()
+    return sha256(b"\x01" + key_hash + value_hash).digest()
 
 
-def fork_commitment(left: bytes, right: bytes) -> bytes:
+def branch_commitment(left: bytes, right: bytes) -> bytes:
     """Return the hash of a subtree with two keys or more, 32 bytes."""
     return sha256(b"\x02" + left + right).digest()
 
 
 class OtherLeaf(Format, frozen=True):
-    """The only key of the subtree where a missing key would be.
+    """The only key in the subtree where an absent key would be.
 
-    place: the key's. value_hash: SHA-256 of its value.
+    Attributes:
+        key_hash: Hash of that key (`ledger.store_keys.hash_key`).
+        value_hash: SHA-256 of its value.
     """
 
-    place: Hash
+    key_hash: Hash
     value_hash: Hash
 
 
 class StateProof(Format, frozen=True):
-    """A path from the state's root along the bits of a key's place.
+    """A Merkle path from the state root along the bits of a key hash.
 
-    siblings: the hash beside the path at each depth, the root's children first. other: the only key
-    that stands where a missing key would; nil if nothing does, and where the key is there.
+    Attributes:
+        siblings: The sibling hash at each depth, starting with the root's children.
+        other: In a proof of absence, the single key found where the path ends. Nil if that subtree
+            is empty, and in a proof of presence.
     """
 
     siblings: Annotated[tuple[Hash, ...], Meta(max_length=DEPTH_MAX)]
     other: OtherLeaf | None
 
     def to_bytes(self) -> bytes:
-        """Return the proof as it is sent."""
+        """Encode the proof for transmission."""
         return encode(self)
 
 
@@ -76,180 +81,180 @@ _PROOF: Decoder[StateProof] = Decoder(StateProof, what="state proof", bytes_max=
 
 
 def parse_state_proof(data: bytes) -> StateProof:
-    """Read a proof. Raises Malformed."""
+    """Parse a state proof. Raises Malformed."""
     return _PROOF.decode(data)
 
 
 def check_presence(root: bytes, key: bytes, value: bytes, proof: StateProof) -> None:
-    """Check that `key` has `value` in the state with this root. Raises ProofMismatch otherwise."""
+    """Verify that `key` has `value` in the state with this root. Raises ProofMismatch otherwise."""
     if proof.other is not None:
         raise ProofMismatch("state proof", "it proves an absence")
-    place = place_of(key)
-    leaf = leaf_commitment(place, sha256(value).digest())
-    if _climb(place, leaf, proof.siblings) != root:
+    key_hash = hash_key(key)
+    leaf = leaf_commitment(key_hash, sha256(value).digest())
+    if _root_from_path(key_hash, leaf, proof.siblings) != root:
         raise ProofMismatch("state proof", "it does not lead to this root")
 
 
 def check_absence(root: bytes, key: bytes, proof: StateProof) -> None:
-    """Check that the state with this root has no such key. Raises ProofMismatch otherwise."""
-    place = place_of(key)
+    """Verify that `key` is absent from the state with this root. Raises ProofMismatch otherwise."""
+    key_hash = hash_key(key)
     end = EMPTY
     if proof.other is not None:
         depth = len(proof.siblings)
-        if proof.other.place == place or _prefix(proof.other.place, depth) != _prefix(place, depth):
-            raise ProofMismatch("state proof", "its other key does not stand in this key's place")
-        end = leaf_commitment(proof.other.place, proof.other.value_hash)
-    if _climb(place, end, proof.siblings) != root:
+        if proof.other.key_hash == key_hash or _prefix(proof.other.key_hash, depth) != _prefix(
+            key_hash, depth
+        ):
+            raise ProofMismatch("state proof", "its other key is not on this key's path")
+        end = leaf_commitment(proof.other.key_hash, proof.other.value_hash)
+    if _root_from_path(key_hash, end, proof.siblings) != root:
         raise ProofMismatch("state proof", "it does not lead to this root")
 
 
-def _climb(place: bytes, end: bytes, siblings: tuple[bytes, ...]) -> bytes:
-    bits = int.from_bytes(place, "big")
+def _root_from_path(key_hash: bytes, end: bytes, siblings: tuple[bytes, ...]) -> bytes:
+    bits = int.from_bytes(key_hash, "big")
     derived = end
     for depth in range(len(siblings) - 1, -1, -1):
         if bits >> (DEPTH_MAX - 1 - depth) & 1:
-            derived = fork_commitment(siblings[depth], derived)
+            derived = branch_commitment(siblings[depth], derived)
         else:
-            derived = fork_commitment(derived, siblings[depth])
+            derived = branch_commitment(derived, siblings[depth])
     return derived
 
 
-def _prefix(place: bytes, depth: int) -> int:
-    return int.from_bytes(place, "big") >> (DEPTH_MAX - depth)
+def _prefix(key_hash: bytes, depth: int) -> int:
+    return int.from_bytes(key_hash, "big") >> (DEPTH_MAX - depth)
 
 
-# The state tree's pages. Each holds four levels of the tree, and is hashed once a batch of changes.
+# Pages. Each page stores four levels of the tree and is rehashed once per batch of changes.
 #
-# There is a page at every fourth depth where two keys or more remain. It has sixteen slots, one for
-# each value of the next four bits of the key's place:
+# There is a page at every fourth depth where two or more keys remain. It has sixteen slots, one for
+# each value of the next nibble of the key hash:
 #
-#     page = bits of used slots (2 bytes) ‖ bits of slots with forks (2 bytes) ‖ the slots in order
-#     slot = a fork's commitment (32 bytes; its page is one further down)
-#          | a single key: its place ‖ SHA-256(value) (64 bytes)
+#     page = bitmap of used slots (2 bytes) ‖ bitmap of branch slots (2 bytes) ‖ the slots in order
+#     slot = a branch's commitment (32 bytes; its page is one level down)
+#          | a single key: key hash ‖ SHA-256(value) (64 bytes)
 #
-# A page's path is its depth in half-bytes (1 byte) and the place's first half-bytes, padded with
-# zero bits. Keys are never removed, so a fork never becomes a single key again.
+# A page's path is its depth in nibbles (1 byte), followed by that many nibbles of the key hash,
+# padded with zero bits. Keys are never deleted, so a branch never collapses into a single key.
 
 SLOTS = 16
 LEVELS = 4
 _LEAF_BYTES = 64
-_FORK_BYTES = 32
-_FORK = 2
+_BRANCH_BYTES = 32
+_BRANCH = 2
 _CHILDREN = tuple((node, 2 * node, 2 * node + 1) for node in range(SLOTS))
 """The inner nodes of a page's tree, each with its children."""
 
-ABOVE_MAX = 8_192
-"""Limit of the sets of slots whose ancestors are remembered, about 300 bytes each.
+ANCESTOR_CACHE_SIZE = 8_192
+"""Size of the cache of ancestors by slot set. An entry takes about 300 bytes.
 
-There are 2,516 sets of at most four slots. An update takes a tenth less time with them.
+There are 2,516 sets of at most four slots. The cache makes an update about 10% faster.
 """
 
 
-@lru_cache(ABOVE_MAX)
-def _above(numbers: int) -> tuple[tuple[int, int, int], ...]:
-    """Return the ancestors of some slots, each once with its children, lowest first.
-
-    numbers: a bit for each slot.
-    """
+@lru_cache(ANCESTOR_CACHE_SIZE)
+def _ancestors(slot_bitmap: int) -> tuple[tuple[int, int, int], ...]:
+    """Return the distinct ancestors of the slots in a bitmap, with their children, lowest first."""
     nodes = {
         (SLOTS + number) >> level
         for number in range(SLOTS)
-        if numbers >> number & 1
+        if slot_bitmap >> number & 1
         for level in range(1, LEVELS + 1)
     }
     return tuple(_CHILDREN[node] for node in sorted(nodes, reverse=True))
 
 
 Slots: TypeAlias = dict[int, bytes]
-"""Used slots by number. 32 bytes are a fork's commitment, 64 bytes a single key's two hashes."""
+"""Used slots by number: 32 bytes for a branch's commitment, 64 for a key hash and value hash."""
 
 
 class Page:
-    """A decoded page with every node's commitment, so that a change hashes only one path.
+    """A decoded page with the commitment of every node, so that a change rehashes only one path.
 
-    The sixteen slots are the leaves of a binary tree. Its node n has the children 2n and 2n + 1,
-    and slot s is node 16 + s. Invariant between calls of `settle`: `commitments` has each node's
-    commitment. `keys` has the number of keys below each node: 0, 1 (then its commitment is that
-    key's) or `_FORK`.
+    The sixteen slots are the leaves of a binary tree in heap layout: node n has the children 2n and
+    2n + 1, and slot s is node 16 + s. After `rehash`, `commitments` contains each node's
+    commitment, and `keys` the number of keys below each node: 0, 1 (the node then has that key's
+    commitment) or `_BRANCH`.
     """
 
-    __slots__ = ("commitments", "forks", "keys", "slots", "used")
+    __slots__ = ("branches", "commitments", "keys", "slots", "used")
 
     def __init__(self, slots: Slots) -> None:
         self.slots = [b""] * SLOTS
-        self.used = self.forks = 0
+        self.used = self.branches = 0
         self.commitments = [EMPTY] * (2 * SLOTS)
         self.keys = [0] * (2 * SLOTS)
         for number, slot in slots.items():
             self.put(number, slot)
         if slots:
-            self.settle(self.used)
+            self.rehash(self.used)
 
     def put(self, number: int, slot: bytes) -> None:
-        """Fill a slot. `settle` updates its ancestors later."""
+        """Fill a slot. Call `rehash` afterwards to update its ancestors."""
         self.slots[number] = slot
         self.used |= 1 << number
         if len(slot) == _LEAF_BYTES:
             self.keys[SLOTS + number] = 1
             self.commitments[SLOTS + number] = sha256(b"\x01" + slot).digest()
         else:
-            self.keys[SLOTS + number] = _FORK
-            self.forks |= 1 << number
+            self.keys[SLOTS + number] = _BRANCH
+            self.branches |= 1 << number
             self.commitments[SLOTS + number] = slot
 
-    def settle(self, numbers: int) -> None:
-        """Hash the ancestors of some filled slots, each once, lowest first.
+    def rehash(self, slot_bitmap: int) -> None:
+        """Rehash the ancestors of the filled slots in a bitmap, each once, lowest first.
 
-        numbers: a bit for each slot. A node with one key below it has that key's commitment. Any
-        other node has the hash of both children.
+        A node with a single key below it takes that key's commitment. Any other node gets the hash
+        of its two children.
         """
         commitments, keys = self.commitments, self.keys
-        for node, left, right in _above(numbers):
-            one, other = commitments[left], commitments[right]
-            if one is EMPTY and keys[right] == 1:
-                keys[node], commitments[node] = 1, other
-            elif other is EMPTY and keys[left] == 1:
-                keys[node], commitments[node] = 1, one
+        for node, left, right in _ancestors(slot_bitmap):
+            left_hash, right_hash = commitments[left], commitments[right]
+            if left_hash is EMPTY and keys[right] == 1:
+                keys[node], commitments[node] = 1, right_hash
+            elif right_hash is EMPTY and keys[left] == 1:
+                keys[node], commitments[node] = 1, left_hash
             else:
-                keys[node] = _FORK
-                commitments[node] = sha256(b"\x02" + one + other).digest()
+                keys[node] = _BRANCH
+                commitments[node] = sha256(b"\x02" + left_hash + right_hash).digest()
 
     def root(self) -> bytes:
         """Return the whole page's commitment."""
         return self.commitments[1]
 
     def single_below(self, node: int) -> bytes:
-        """Return the two hashes of the only key below a node."""
+        """Return the key hash and value hash of the only key below a node."""
         while node < SLOTS:
             node = 2 * node if self.keys[2 * node] else 2 * node + 1
         return self.slots[node - SLOTS]
 
     def to_bytes(self) -> bytes:
-        """Return the page as it is stored."""
-        marks = self.used << 16 | self.forks
-        return marks.to_bytes(4, "big") + b"".join(self.slots)
+        """Encode the page for storage."""
+        bitmaps = self.used << 16 | self.branches
+        return bitmaps.to_bytes(4, "big") + b"".join(self.slots)
 
 
 class Pages:
-    """The pages of a state tree. The `cached_pages_max` used last stay decoded, 3 KiB each.
+    """The pages of a state tree, with a cache of recently used decoded pages (3 KiB each).
 
-    read_page: returns the page at a path, None if there is none. It must already show the pages of
-    every earlier update.
+    Args:
+        read_page: Returns the stored page at a path, or None. It must reflect all earlier updates.
+        cached_pages_max: Size of the cache.
     """
 
     __slots__ = ("_cached", "_read_page")
 
     def __init__(self, read_page: Callable[[bytes], bytes | None], cached_pages_max: int) -> None:
         self._read_page = read_page
-        self._cached: Recent[bytes, Page] = Recent(cached_pages_max)
+        self._cached: GenerationalCache[bytes, Page] = GenerationalCache(cached_pages_max)
 
     def update(self, changes: Mapping[bytes, bytes]) -> tuple[bytes, dict[bytes, bytes]]:
-        """Set keys to values, one at least. Returns the new root and the changed pages by path.
+        """Apply a non-empty batch of changes. Returns the new root and the changed pages by path.
 
-        Each page that changes is hashed once.
+        Each changed page is hashed once.
         """
         pages: dict[bytes, bytes] = {}
-        leaves = sorted([place_of(key) + sha256(value).digest() for key, value in changes.items()])
+        leaves = sorted([hash_key(key) + sha256(value).digest() for key, value in changes.items()])
         return self._update(0, leaves, pages), pages
 
     def get(self, path: bytes) -> bytes:
@@ -259,19 +264,20 @@ class Pages:
     def _update(
         self, depth: int, leaves: list[bytes], pages: dict[bytes, bytes], *, is_new: bool = False
     ) -> bytes:
-        """Put sorted leaves into the page above all of them. Returns its commitment.
+        """Insert sorted leaves below their common page at `depth`, and return its commitment.
 
-        is_new: True if there is no such page yet.
+        Args:
+            is_new: True if that page does not exist yet.
         """
         path = path_of(leaves[0], depth)
         page = self._new(path, {}) if is_new else self._page(path)
-        numbers = 0
-        for number, group in _by_half_byte(leaves, depth):
-            numbers |= 1 << number
+        slot_bitmap = 0
+        for number, group in _group_by_nibble(leaves, depth):
+            slot_bitmap |= 1 << number
             slot = page.slots[number]
-            if len(slot) == _FORK_BYTES:
-                fork = self._update(depth + 1, group, pages)
-                page.slots[number] = page.commitments[SLOTS + number] = fork
+            if len(slot) == _BRANCH_BYTES:
+                branch = self._update(depth + 1, group, pages)
+                page.slots[number] = page.commitments[SLOTS + number] = branch
                 continue
             if slot and slot[:32] not in [leaf[:32] for leaf in group]:
                 group = sorted([*group, slot])
@@ -279,7 +285,7 @@ class Pages:
                 page.put(number, group[0])
             else:
                 page.put(number, self._update(depth + 1, group, pages, is_new=True))
-        page.settle(numbers)
+        page.rehash(slot_bitmap)
         pages[path] = page.to_bytes()
         return page.root()
 
@@ -297,26 +303,26 @@ class Pages:
 
 
 def parse_page(page: bytes) -> Slots:
-    """Read a page's slots. Raises Malformed."""
+    """Parse a page into its slots. Raises Malformed."""
     used = int.from_bytes(page[:2], "big")
-    forks = int.from_bytes(page[2:4], "big")
-    size = 4 + _LEAF_BYTES * used.bit_count() - (_LEAF_BYTES - _FORK_BYTES) * forks.bit_count()
-    if forks & ~used or len(page) != size:
-        raise Malformed("state page", "its length does not fit its slots")
+    branches = int.from_bytes(page[2:4], "big")
+    size = 4 + _LEAF_BYTES * used.bit_count() - (_LEAF_BYTES - _BRANCH_BYTES) * branches.bit_count()
+    if branches & ~used or len(page) != size:
+        raise Malformed("state page", "its length does not match its slots")
     slots: Slots = {}
-    place = 4
+    offset = 4
     for number in range(SLOTS):
         if used >> number & 1:
-            end = place + (_FORK_BYTES if forks >> number & 1 else _LEAF_BYTES)
-            slots[number] = page[place:end]
-            place = end
+            end = offset + (_BRANCH_BYTES if branches >> number & 1 else _LEAF_BYTES)
+            slots[number] = page[offset:end]
+            offset = end
     return slots
 
 
-def _by_half_byte(leaves: list[bytes], depth: int) -> list[tuple[int, list[bytes]]]:
-    """Group sorted leaves by their half-byte at a depth, in order."""
+def _group_by_nibble(leaves: list[bytes], depth: int) -> list[tuple[int, list[bytes]]]:
+    """Group sorted leaves by their nibble at a depth, in order."""
     if len(leaves) == 1:
-        return [(half_byte(leaves[0], depth), leaves)]
+        return [(nibble(leaves[0], depth), leaves)]
     at, shift = depth >> 1, 0 if depth & 1 else 4
     groups: list[tuple[int, list[bytes]]] = []
     last = -1
@@ -330,24 +336,24 @@ def _by_half_byte(leaves: list[bytes], depth: int) -> list[tuple[int, list[bytes
     return groups
 
 
-def half_byte(place: bytes, depth: int) -> int:
-    """Return the number of a key's slot in its page at a depth."""
-    byte = place[depth >> 1]
+def nibble(key_hash: bytes, depth: int) -> int:
+    """Return the nibble of a key hash at a depth, which is its slot number in that page."""
+    byte = key_hash[depth >> 1]
     return byte & 0x0F if depth & 1 else byte >> 4
 
 
-def path_of(place: bytes, depth: int) -> bytes:
-    """Return the path of the page at a depth on the way to a key."""
-    whole = place[: depth >> 1]
+def path_of(key_hash: bytes, depth: int) -> bytes:
+    """Return the path of the page at a depth on the way to a key hash."""
+    prefix = key_hash[: depth >> 1]
     if depth & 1:
-        whole += bytes([place[depth >> 1] & 0xF0])
-    return bytes([depth]) + whole
+        prefix += bytes([key_hash[depth >> 1] & 0xF0])
+    return bytes([depth]) + prefix
 
 
 CACHED_PAGES_MAX = 8_192
-"""Limit of the pages that a tree keeps decoded, about 3 KiB each.
+"""Default size of the cache of decoded pages, about 3 KiB each.
 
-With them, the update for a small block takes a third of the time.
+The cache makes the update for a small block three times as fast.
 """
 
 
@@ -359,11 +365,7 @@ class StateUpdate(msgspec.Struct, frozen=True):
 
 
 class StateTree:
-    """The state tree over stored pages.
-
-    read_page: returns the page at a path, None if there is none. It must already show the pages of
-    every earlier update. cached_pages_max: as for `Pages`.
-    """
+    """The state tree over stored pages. The arguments are those of `Pages`."""
 
     __slots__ = ("_pages",)
 
@@ -380,49 +382,50 @@ class StateTree:
         return self._page(b"", 0).root()
 
     def update(self, changes: Mapping[bytes, bytes]) -> StateUpdate:
-        """Set keys to values, new or not. Each page that changes is hashed once."""
+        """Insert or overwrite keys. Each changed page is hashed once."""
         if not changes:
             return StateUpdate(self.root(), {})
         return StateUpdate(*self._pages.update(dict(changes)))
 
     def prove(self, key: bytes) -> StateProof:
-        """Prove that `key` has its value, or that there is no such key.
+        """Build a proof of presence or absence for `key`.
 
-        Raises Malformed if the pages are no tree. Another node may have sent them.
+        Raises:
+            Malformed: The pages do not form a tree. They may have come from another node.
         """
-        place = place_of(key)
+        key_hash = hash_key(key)
         siblings: list[bytes] = []
         for depth in range(DEPTH_MAX // LEVELS):
-            page = self._page(place, depth)
-            slot_node = SLOTS + half_byte(place, depth)
+            page = self._page(key_hash, depth)
+            slot_node = SLOTS + nibble(key_hash, depth)
             for level in range(LEVELS, -1, -1):
                 at = slot_node >> level
                 if page.keys[at] == 0:
                     return StateProof(tuple(siblings), None)
                 if page.keys[at] == 1:
-                    return _end(place, page.single_below(at), siblings)
+                    return _proof_ending_at(key_hash, page.single_below(at), siblings)
                 if level:
                     siblings.append(page.commitments[slot_node >> (level - 1) ^ 1])
         raise Malformed("state page", "the pages lead on beyond the end of the key")
 
-    def _page(self, place: bytes, depth: int) -> Page:
-        return Page(parse_page(self._pages.get(path_of(place, depth))))
+    def _page(self, key_hash: bytes, depth: int) -> Page:
+        return Page(parse_page(self._pages.get(path_of(key_hash, depth))))
 
 
-def _end(place: bytes, leaf: bytes, siblings: list[bytes]) -> StateProof:
-    other = None if leaf[:32] == place else OtherLeaf(leaf[:32], leaf[32:])
+def _proof_ending_at(key_hash: bytes, leaf: bytes, siblings: list[bytes]) -> StateProof:
+    other = None if leaf[:32] == key_hash else OtherLeaf(leaf[:32], leaf[32:])
     return StateProof(tuple(siblings), other)
 
 
-# Pages of the state tree that a store does not hold yet are made again from the values.
+# Deferred page writes. Pages that are not stored yet are recomputed from the values.
 #
-# A block changes pages at random places of the store. If each block wrote them, they would be two
-# thirds of all that a node writes, and the next block would write most of them again. So a node
-# writes the pages only once many have changed. Until then it writes, with each block, the keys that
-# the block set (`s` in `ledger.store_keys`). The pages follow from these keys and their values.
+# A block changes pages scattered all over the store. Writing them with every block would account
+# for two thirds of a node's writes, and the next block would rewrite most of them. A node therefore
+# flushes pages only after many have changed. Until then, it stores with each block the keys that
+# the block set (`s` in `ledger.store_keys`), from which the pages can be recomputed.
 
 CHANGED_BYTES_MAX = 64 * 1024 * 1024
-"""Limit of the keys that one block sets, in bytes."""
+"""Maximum total size of the keys that one block sets."""
 
 _CHANGED: Decoder[tuple[bytes, ...]] = Decoder(
     tuple[bytes, ...], what="changed state keys", bytes_max=CHANGED_BYTES_MAX
@@ -432,10 +435,14 @@ Get = Callable[[bytes], bytes | None]
 """A function that returns a store's value at a key (`ledger.store_keys`)."""
 
 
-def late_pages(get: Get, height: Height) -> dict[bytes, bytes]:
-    """Make the pages that a store lacks or has in an old version. Returns them by path.
+def unflushed_pages(get: Get, height: Height) -> dict[bytes, bytes]:
+    """Recompute the pages that are missing or stale in a store, and return them by path.
 
-    height: of the store's newest block. Raises Malformed if the pages do not follow from the store.
+    Args:
+        height: Height of the store's latest block.
+
+    Raises:
+        Malformed: The store lacks the data to recompute them.
     """
     values: dict[bytes, bytes] = {}
     while (changed := get(store_keys.changed_key(height))) is not None:
@@ -450,12 +457,12 @@ def late_pages(get: Get, height: Height) -> dict[bytes, bytes]:
     return StateTree(lambda path: get(store_keys.state_page_key(path))).update(values).pages
 
 
-def newest_tree(get: Get, height: Height) -> StateTree:
-    """Open the state tree as of a store's newest block, for reading. Raises as `late_pages`."""
-    late = late_pages(get, height)
-    return StateTree(lambda path: late.get(path) or get(store_keys.state_page_key(path)))
+def open_latest_tree(get: Get, height: Height) -> StateTree:
+    """Open the state tree at a store's latest block for reading. Raises like `unflushed_pages`."""
+    unflushed = unflushed_pages(get, height)
+    return StateTree(lambda path: unflushed.get(path) or get(store_keys.state_page_key(path)))
 
 
 def changed_keys(writes: dict[bytes, bytes]) -> bytes:
-    """Return the state keys that a block set, encoded for a store that gets its pages later."""
+    """Encode the state keys that a block set, to be stored until their pages are flushed."""
     return encode(tuple(writes))

@@ -1,7 +1,7 @@
-"""The signed statements of the system: the exact bytes that each signature covers.
+"""Signed statements: the exact bytes that each kind of signature covers.
 
-Each statement begins with its own purpose and the id of its ledger. So a signature that was made
-for one purpose, or one ledger, is not valid for another:
+Each statement starts with its purpose and the ledger id (domain separation), so a signature for one
+purpose or ledger is not valid for another:
 
     preimage = "concordat/" purpose "/v1" NUL ‖ ledger id (32 bytes) ‖ payload
 
@@ -10,24 +10,24 @@ for one purpose, or one ledger, is not valid for another:
 | `record`           | department, record key          | record header                             |
 | `proposal`         | leader, proposal key            | term ‖ index ‖ previous entry's hash      |
 |                    |                                 | ‖ SHA-256(entry)                          |
-| `term`             | voter, proposal key             | term, which may begin                     |
+| `term`             | voter, proposal key             | the term that may begin                   |
 | `exchange-request` | consumer, record key            | exchange request                          |
-| `genesis`          | founder, record key             | nothing: the ledger id is genesis' hash   |
+| `genesis`          | founder, record key             | none: the ledger id is the genesis hash   |
 | `enrolment`        | every key in the enrolment      | enrolment; a founder's ledger id is zero  |
 | `record-key`       | the new record key              | the key ‖ the department's short name     |
 | `key-recovery`     | the recovery key and the new    | the key ‖ SHA-256(its holder's name)      |
 |                    | record key                      | ‖ `signed_ms`, 8 bytes ‖ the              |
 |                    |                                 | department's short name                   |
 
-Checkpoints are signed as C2SP cosignatures (`ledger.checkpoints`), whose origin line names the
-ledger. Integers are 8 bytes, big-endian. Every field before the last has a fixed length, so no two
-statements have the same bytes.
+Checkpoints are signed as C2SP cosignatures (`ledger.checkpoints`), whose origin line identifies the
+ledger. Integers are 8 bytes, big-endian. Every field except the last has a fixed length, so the
+encoding is unambiguous.
 """
 
 from hashlib import sha256
 
 NO_LEDGER = bytes(32)
-"""The ledger id in statements that are made before the ledger exists."""
+"""The ledger id in statements that are signed before the ledger exists."""
 
 
 def _preimage(purpose: str, ledger_id: bytes, payload: bytes) -> bytes:
@@ -37,7 +37,7 @@ def _preimage(purpose: str, ledger_id: bytes, payload: bytes) -> bytes:
 
 
 def record_statement(ledger_id: bytes, header: bytes) -> bytes:
-    """Return the bytes that an author signs. header: the record header's (`ledger.records`)."""
+    """Return the bytes that an author signs for an encoded record header (`ledger.records`)."""
     return _preimage("record", ledger_id, header)
 
 
@@ -46,8 +46,11 @@ def proposal_statement(
 ) -> bytes:
     """Return the bytes that a leader signs for its entry at (term, index).
 
-    Their hash is the entry's. previous_hash: hash of the entry at index − 1, 32 bytes (the ledger
-    id for index 1). data: the entry's bytes (`ledger.blocks`).
+    Their SHA-256 is the entry's hash.
+
+    Args:
+        previous_hash: Hash of the entry at index − 1, 32 bytes. The ledger id for index 1.
+        data: The encoded entry (`ledger.blocks`).
     """
     return proposal_of_digest(
         ledger_id, term=term, index=index, previous_hash=previous_hash, digest=sha256(data).digest()
@@ -57,9 +60,9 @@ def proposal_statement(
 def proposal_of_digest(
     ledger_id: bytes, *, term: int, index: int, previous_hash: bytes, digest: bytes
 ) -> bytes:
-    """Return `proposal_statement` from the SHA-256 of the entry's bytes instead of the bytes.
+    """Return `proposal_statement` given only the SHA-256 of the encoded entry.
 
-    That is enough to check a leader's signature.
+    This suffices to verify a leader's signature.
     """
     if len(previous_hash) != 32:
         raise ValueError("an entry's hash has 32 bytes")
@@ -83,28 +86,26 @@ def term_statement(ledger_id: bytes, term: int) -> bytes:
 
 
 def exchange_request_statement(ledger_id: bytes, request: bytes) -> bytes:
-    """Return the bytes that a consumer's node signs when it asks a provider's node for data."""
+    """Return the bytes that a consumer's node signs to request data from a provider's node."""
     return _preimage("exchange-request", ledger_id, request)
 
 
 def genesis_statement(ledger_id: bytes) -> bytes:
-    """Return the bytes that each founder signs. ledger_id: the SHA-256 of the genesis' bytes."""
+    """Return the bytes that each founder signs. The ledger id is the SHA-256 of the genesis."""
     return _preimage("genesis", ledger_id, b"")
 
 
 def enrolment_statement(ledger_id: bytes, enrolment: bytes) -> bytes:
-    """Return the bytes that every key of an enrolment signs, to show that its private half is held.
+    """Return the bytes that every key of an enrolment signs as proof of possession.
 
-    ledger_id: the one that the enrolment names; `NO_LEDGER` for founders.
+    Args:
+        ledger_id: The ledger id in the enrolment, which is `NO_LEDGER` for founders.
     """
     return _preimage("enrolment", ledger_id, enrolment)
 
 
 def record_key_statement(ledger_id: bytes, *, department: str, key: bytes) -> bytes:
-    """Return the bytes that a new record key signs, to show that its private half is held.
-
-    key: the new key, 32 bytes. department: the one for which it will sign.
-    """
+    """Return the bytes that a new record key (32 bytes) signs as proof of possession."""
     if len(key) != 32:
         raise ValueError("a record key has 32 bytes")
     return _preimage("record-key", ledger_id, key + department.encode("ascii"))
@@ -113,13 +114,17 @@ def record_key_statement(ledger_id: bytes, *, department: str, key: bytes) -> by
 def key_recovery_statement(
     ledger_id: bytes, *, department: str, key: bytes, holder: str, signed_ms: int
 ) -> bytes:
-    """Return the bytes that a recovery key signs, and the record key that replaces all others.
+    """Return the bytes that a recovery key and the replacement record key both sign.
 
-    key: the new record key, 32 bytes. holder: the person or service that has it. signed_ms: Unix
-    time.
+    Args:
+        key: The new record key, 32 bytes. It replaces all others.
+        holder: The person or service that holds it.
+        signed_ms: Unix time.
     """
     if len(key) != 32:
         raise ValueError("a record key has 32 bytes")
-    named = sha256(holder.encode()).digest()
-    signed = signed_ms.to_bytes(8, "big")
-    return _preimage("key-recovery", ledger_id, key + named + signed + department.encode("ascii"))
+    holder_hash = sha256(holder.encode()).digest()
+    timestamp = signed_ms.to_bytes(8, "big")
+    return _preimage(
+        "key-recovery", ledger_id, key + holder_hash + timestamp + department.encode("ascii")
+    )

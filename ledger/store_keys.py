@@ -1,29 +1,28 @@
-"""The keys of a node's key-value store, and the functions that read the ledger from it.
+"""Key layout of a node's key-value store, and functions that read the ledger from it.
 
-There is one prefix for each kind of value.
-
-Integers in keys are 8 bytes, big-endian, so that order by bytes is order by number. All rows but
-those marked * follow from the blocks. An auditor derives them again and compares.
+Each kind of value has a one-byte prefix. Integers in keys are 8 bytes, big-endian, so that bytewise
+order is numeric order. All rows except those marked * are derived from the blocks, and an auditor
+recomputes and compares them.
 
 | key                          | value                                                            |
 |------------------------------|------------------------------------------------------------------|
 | `a` leaf index               | attachment of that record, as received                           |
-| `b` height                   | leaf index of the block's header (8 bytes): its records end there|
-| `c` height *                 | certificate of that block (`ledger.checkpoints`)                |
+| `b` height                   | leaf index of the block's header (8), which follows its records  |
+| `c` height *                 | certificate of that block (`ledger.checkpoints`)                 |
 | `d` SHA-256                  | leaf index (8) of the first record that carried this document    |
 | `e` Raft index *             | Raft entry and its hash (`node.replica.raft`)                    |
-| `h` key *                    | value at that key as of older blocks (`node.replica.backfill`)    |
-| `i` place of a list, number  | one item of a growing list (`ledger.tree`)                       |
-| `l` leaf index               | leaf's data                                                      |
-| `m` name *                   | the node's own marks, below                                      |
+| `h` key *                    | value of that key during backfill (`node.replica.backfill`)      |
+| `i` list's key hash, number  | one item of an append-only list (`ledger.tree`)                  |
+| `l` leaf index               | leaf data                                                        |
+| `m` name *                   | the node's local metadata, the `_MARK` keys below                |
 | `n` record key, nonce        | leaf index (8): each pair is accepted once                       |
-| `o` height *                 | the node's own checkpoint signature above the newest certificate |
-| `p` page path                | page of the state tree (`ledger.state_tree`), written late       |
+| `o` height *                 | the node's own checkpoint signature above the latest certificate |
+| `p` page path                | page of the state tree (`ledger.state_tree`), flushed lazily     |
 | `r` record id                | leaf index (8), height (8)                                       |
-| `s` height                   | state keys that the block set, until their pages are written     |
+| `s` height                   | state keys that the block set, until their pages are flushed     |
 | `t` level (1), index (8)     | full tile of the Merkle tree, 8,192 bytes (C2SP tlog-tiles)      |
 | `v` state key                | state value                                                      |
-| `w` node id *                | that node's promises to this one (`node.replica.rollback_guard`)       |
+| `w` node id *                | that node's promises to this one (`node.replica.rollback_guard`) |
 | `x` number *                 | evidence against a node                                          |
 """
 
@@ -33,43 +32,39 @@ from typing import NamedTuple, TypeAlias
 
 from ledger.types import Height, LeafIndex
 
-# Record ids, and the places of state keys. Those made at about the same time are near each other.
+# Record ids and key hashes preserve temporal locality.
 #
-# Plain hashes are spread evenly. Values under such names would lie all over the state tree, and all
-# over a store that keeps its keys in order. The store would then rewrite more for each record the
-# longer the ledger is. So a record's id begins with the time at which the record was made, and a
-# state key that ends with such an id has a place that begins in the same way
-# (docs/internals/decisions/0016).
+# Plain hashes are uniformly distributed, so values keyed by them would be scattered over the state
+# tree and over any sorted store, and write amplification would grow with the ledger. A record id
+# therefore starts with a time bucket, and the hash of a state key that ends in such an id starts
+# with the same bucket (docs/internals/decisions/0016).
 #
-#     record id = span (2 bytes) ‖ SHA-256(header bytes) without its first 2 bytes
-#     span      = created_ms ÷ 4,096, rounded down, modulo 65,536
-#     place     = near (2 bytes) ‖ SHA-256(key) without its first 2 bytes
-#     near      = the first 2 bytes of the id, of a key that ends with "/" and 32 bytes;
-#                 of any other key, those of SHA-256(key)
+#     record id = bucket (2 bytes) ‖ SHA-256(header bytes) without its first 2 bytes
+#     bucket    = created_ms ÷ 4,096, rounded down, modulo 65,536
+#     key hash  = prefix (2 bytes) ‖ SHA-256(key) without its first 2 bytes
+#     prefix    = the first 2 bytes of the id if the key ends with "/" and 32 bytes,
+#                 otherwise the first 2 bytes of SHA-256(key)
 #
-# So 240 bits come from the hash. After 3.1 days the spans start again from the first.
+# 240 bits thus come from the hash. The buckets wrap around after 3.1 days.
 
 _ID_BYTES = 32
-_NEAR_BYTES = 2
-_SPAN_MS = 4_096
-_SPANS = 65_536
+_BUCKET_BYTES = 2
+_BUCKET_MS = 4_096
+_BUCKETS = 65_536
 
 
 def record_id(header_bytes: bytes, created_ms: int) -> bytes:
-    """Return the id, 32 bytes, of the record with this header.
-
-    created_ms: the header's.
-    """
-    span = created_ms // _SPAN_MS % _SPANS
-    return span.to_bytes(_NEAR_BYTES, "big") + sha256(header_bytes).digest()[_NEAR_BYTES:]
+    """Return a record's id, 32 bytes, from its encoded header and the header's `created_ms`."""
+    bucket = created_ms // _BUCKET_MS % _BUCKETS
+    return bucket.to_bytes(_BUCKET_BYTES, "big") + sha256(header_bytes).digest()[_BUCKET_BYTES:]
 
 
-def place_of(key: bytes) -> bytes:
-    """Return the place, 32 bytes, of a state key or of a list's name among the others."""
+def hash_key(key: bytes) -> bytes:
+    """Return the locality-preserving hash, 32 bytes, of a state key or a list's name."""
     digest = sha256(key).digest()
     if key[-_ID_BYTES - 1 : -_ID_BYTES] != b"/":
         return digest
-    return key[-_ID_BYTES : _NEAR_BYTES - _ID_BYTES] + digest[_NEAR_BYTES:]
+    return key[-_ID_BYTES : _BUCKET_BYTES - _ID_BYTES] + digest[_BUCKET_BYTES:]
 
 
 ATTACHED = b"a"
@@ -77,7 +72,7 @@ BLOCK = b"b"
 CERTIFICATE = b"c"
 DOCUMENT = b"d"
 ENTRY = b"e"
-HISTORY = b"h"
+BACKFILL = b"h"
 LIST_ITEM = b"i"
 LEAF = b"l"
 MARK = b"m"
@@ -92,10 +87,10 @@ PROMISE = b"w"
 EVIDENCE = b"x"
 
 FORMAT_MARK = MARK + b"format"
-"""`concordat-store/5`: the layout on this page."""
+"""The version of this key layout: `concordat-store/5`."""
 
 GENESIS_MARK = MARK + b"genesis"
-"""The genesis' bytes, which show to which ledger the store belongs."""
+"""The encoded genesis, which identifies the ledger that the store belongs to."""
 
 HARD_STATE_MARK = MARK + b"hard-state"
 """Raft term, vote and commit index."""
@@ -104,36 +99,34 @@ TIP_MARK = MARK + b"tip"
 """The last executed block, its tree and state (`contracts.state_machine.Tip`)."""
 
 VOTERS_MARK = MARK + b"voters"
-"""The last height that put other voters in force, 0 for none, and the tip's height (8 bytes each).
+"""Height of the last change of voters (0 if none) and the tip's height, 8 bytes each.
 
-Older versions do not write it, so it counts only with the very tip that it names.
+Older versions do not write it, so it is valid only if the tip still has that height.
 """
 
 SIGNED_MARK = MARK + b"signed"
 """The highest height whose checkpoint this node has signed (8 bytes)."""
 
-STANDING_MARK = MARK + b"standing"
-"""The reason why this node's key is spent; absent while the key is valid."""
+KEY_DISABLED_MARK = MARK + b"standing"
+"""Why this node's key is disabled. Absent while the key is valid."""
 
 BATCH_MARK = MARK + b"batch"
-"""The newest batch's sequence number (8 bytes)."""
+"""Sequence number of the latest batch (8 bytes)."""
 
-JOINING_MARK = MARK + b"joining"
-"""Set while this store gets the state of a newer block (`node.replica.state_sync`). It is of no use
-before that has ended.
-"""
+STATE_SYNC_MARK = MARK + b"joining"
+"""Set during state sync (`node.replica.state_sync`). The store is unusable until that finishes."""
 
-JOINED_MARK = MARK + b"joined"
-"""The tip with whose state this node joined, until it has all blocks before it, too."""
+BACKFILL_MARK = MARK + b"joined"
+"""The tip that state sync installed. Present until backfill has fetched all earlier blocks."""
 
 FIRST_ENTRY_MARK = MARK + b"first-entry"
-"""The start of the kept Raft log: index and term just before its first entry, and its hash."""
+"""Start of the retained Raft log: index, term and hash of the entry just before its first."""
 
 
-def after(prefix: bytes) -> bytes:
-    """Return the first key after all that begin with `prefix`, which has a byte below 255."""
-    kept = prefix.rstrip(b"\xff")
-    return kept[:-1] + bytes([kept[-1] + 1])
+def prefix_end(prefix: bytes) -> bytes:
+    """Return the exclusive upper bound of all keys with `prefix`, which must not be all 0xFF."""
+    stripped = prefix.rstrip(b"\xff")
+    return stripped[:-1] + bytes([stripped[-1] + 1])
 
 
 def _number(value: int) -> bytes:
@@ -141,7 +134,7 @@ def _number(value: int) -> bytes:
 
 
 def read_number(data: bytes) -> int:
-    """Return the integer that 8 bytes of a key or value encode, big-endian. Raises ValueError."""
+    """Decode an 8-byte big-endian integer from a key or value. Raises ValueError."""
     if len(data) != 8:
         raise ValueError("a stored number has 8 bytes")
     return int.from_bytes(data, "big")
@@ -158,12 +151,12 @@ def block_key(height: Height) -> bytes:
 
 
 def certificate_key(height: Height) -> bytes:
-    """Return the key of the certificate kept for a block."""
+    """Return the key of a block's stored certificate."""
     return CERTIFICATE + _number(height)
 
 
 def document_key(digest: bytes) -> bytes:
-    """Return the key that finds a document by its SHA-256."""
+    """Return the key that maps a document's SHA-256 to its leaf index."""
     return DOCUMENT + digest
 
 
@@ -172,17 +165,14 @@ def entry_key(raft_index: int) -> bytes:
     return ENTRY + _number(raft_index)
 
 
-def history_key(key: bytes) -> bytes:
-    """Return the key of the value that `key` has as of older blocks (`node.replica.backfill`)."""
-    return HISTORY + key
+def backfill_key(key: bytes) -> bytes:
+    """Return the key under which backfill stores its copy of `key` (`node.replica.backfill`)."""
+    return BACKFILL + key
 
 
-def list_item_key(list_place: bytes, *, number: int) -> bytes:
-    """Return the key of a growing list's item.
-
-    list_place: place of the list's name (`place_of`).
-    """
-    return LIST_ITEM + list_place + _number(number)
+def list_item_key(list_hash: bytes, *, number: int) -> bytes:
+    """Return the key of an item of an append-only list. `list_hash` is `hash_key` of its name."""
+    return LIST_ITEM + list_hash + _number(number)
 
 
 def leaf_key(leaf_index: LeafIndex) -> bytes:
@@ -191,7 +181,7 @@ def leaf_key(leaf_index: LeafIndex) -> bytes:
 
 
 def nonce_key(record_key: bytes, nonce: bytes) -> bytes:
-    """Return the key that shows that a record key has used a nonce."""
+    """Return the key that marks a nonce as used by a record key."""
     return NONCE + record_key + nonce
 
 
@@ -211,12 +201,12 @@ def state_page_key(path: bytes) -> bytes:
 
 
 def record_key(record_id: bytes) -> bytes:
-    """Return the key that finds a record by its id."""
+    """Return the key that maps a record id to its location."""
     return RECORD + record_id
 
 
 def changed_key(height: Height) -> bytes:
-    """Return the key of the state keys that a block set, while their pages are not written."""
+    """Return the key that lists the state keys set by a block whose pages are not flushed yet."""
     return CHANGED + _number(height)
 
 
@@ -241,14 +231,14 @@ Get: TypeAlias = Callable[[bytes], bytes | None]
 
 
 class RecordLocation(NamedTuple):
-    """The place of a record: the height of its block, and its leaf."""
+    """The location of a record: its block's height and its leaf index."""
 
     height: Height
     leaf_index: LeafIndex
 
 
 def find_record(get: Get, record_id: bytes) -> RecordLocation | None:
-    """Return the place of a record, or None if the ledger does not hold it."""
+    """Return the location of a record, or None if it is not on the ledger."""
     value = get(record_key(record_id))
     if value is None:
         return None
@@ -263,16 +253,16 @@ def find_header(get: Get, height: int) -> LeafIndex | None:
 
 
 def read_leaf(get: Get, index: int) -> bytes:
-    """Return the data of a leaf that the store holds."""
+    """Return the data of a leaf, which must exist in the store."""
     leaf = get(leaf_key(LeafIndex(index)))
-    assert leaf is not None, "the ledger holds every leaf that it names"
+    assert leaf is not None, "a referenced leaf is missing from the store"
     return leaf
 
 
 def read_document(get: Get, digest: bytes) -> bytes:
-    """Return a document by its SHA-256, which a record in the ledger names."""
-    place = get(document_key(digest))
-    assert place is not None, "the ledger holds every document that it names"
-    document = get(attached_key(LeafIndex(read_number(place))))
+    """Return a document by its SHA-256. A record on the ledger must reference it."""
+    leaf_index = get(document_key(digest))
+    assert leaf_index is not None, "a referenced document is missing from the store"
+    document = get(attached_key(LeafIndex(read_number(leaf_index))))
     assert document is not None, "documents are never removed"
     return document

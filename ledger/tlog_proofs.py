@@ -1,14 +1,14 @@
 """C2SP tlog-proofs: a leaf's inclusion proof and its checkpoint, for transparency-log tools.
 
     c2sp.org/tlog-proof@v1
-    extra <base64>                    optional; here the leaf itself, so that the file stands alone
+    extra <base64>                    optional; here the leaf data, so the file is self-contained
     index <decimal>
-    <hash, base64>                    the inclusion path, lowest first, a line each
+    <hash, base64>                    the inclusion path, lowest first, one hash per line
                                       (an empty line)
     <the checkpoint, a signed note>
 
-No signature covers `extra`. The path proves it, because the path starts from the hash of `extra`.
-Source: c2sp.org/tlog-proof.
+No signature covers `extra` directly. The path authenticates it, because it starts from the leaf
+hash of `extra`. Specification: c2sp.org/tlog-proof.
 """
 
 import base64
@@ -22,17 +22,19 @@ from ledger.types import HASH_BYTES
 FIRST_LINE = "c2sp.org/tlog-proof@v1"
 
 TLOG_PROOF_BYTES_MAX = NOTE_BYTES_MAX + 64 * 1024
-"""Limit of a whole proof, in bytes."""
+"""Maximum size of a whole proof."""
 
 PATH_LINES_MAX = 63
-"""Limit of the hashes in a path."""
+"""Maximum number of hashes in a path."""
 
 
 @dataclass(frozen=True, slots=True)
 class TlogProof:
     """A leaf's inclusion proof with its checkpoint.
 
-    extra: opaque, None if there is none. path: 32 bytes each, the leaf's sibling first.
+    Attributes:
+        path: Hashes of 32 bytes each, starting with the leaf's sibling.
+        extra: Opaque data, or None.
     """
 
     index: int
@@ -44,19 +46,19 @@ class TlogProof:
         """Return the file's content."""
         lines = [FIRST_LINE]
         if self.extra is not None:
-            lines.append(f"extra {_text(self.extra)}")
+            lines.append(f"extra {_to_base64(self.extra)}")
         lines.append(f"index {self.index}")
-        lines += [_text(digest) for digest in self.path]
+        lines += [_to_base64(digest) for digest in self.path]
         return "\n".join(lines).encode("ascii") + b"\n\n" + self.note.to_bytes()
 
 
 def parse_tlog_proof(data: bytes) -> TlogProof:
-    """Read a proof, in exactly the form that `to_bytes` writes. Raises Malformed."""
+    """Parse a proof, accepting only the encoding that `to_bytes` produces. Raises Malformed."""
     if len(data) > TLOG_PROOF_BYTES_MAX:
         raise Malformed("tlog-proof", f"{len(data)} bytes, at most {TLOG_PROOF_BYTES_MAX} allowed")
-    head, _, rest = data.partition(b"\n\n")
+    header, _, rest = data.partition(b"\n\n")
     try:
-        _, *lines = head.decode("ascii").split("\n")
+        _, *lines = header.decode("ascii").split("\n")
         extra = None
         if lines and lines[0].startswith("extra "):
             extra = base64.b64decode(lines.pop(0).removeprefix("extra "), validate=True)
@@ -72,9 +74,9 @@ def parse_tlog_proof(data: bytes) -> TlogProof:
         or any(len(digest) != HASH_BYTES for digest in path)
         or proof.to_bytes() != data
     ):
-        raise Malformed("tlog-proof", "it is not the one accepted spelling")
+        raise Malformed("tlog-proof", "it is not canonically encoded")
     return proof
 
 
-def _text(data: bytes) -> str:
+def _to_base64(data: bytes) -> str:
     return base64.b64encode(data).decode("ascii")

@@ -1,11 +1,11 @@
-"""The Merkle tree of RFC 6962 (RFC 9162 §2.1): hashing, appending, and building proofs.
+"""The Merkle tree of RFC 6962 (RFC 9162 §2.1): hashing, appending and building proofs.
 
-`ledger.proofs` checks proofs. It is separate, so that neither module can hide a mistake of the
-other.
+Proof verification is in `ledger.proofs`, kept separate so that a bug in one module cannot mask a
+bug in the other.
 
-A tree grows only at its right edge. To append to it, a *compact range* is enough: the roots of the
-complete subtrees that cover the leaves from the left, one per set bit of the size, largest first.
-It has at most 63 hashes however large the tree is.
+The tree is append-only. Appending needs only a *compact range*: the roots of the complete subtrees
+that cover the leaves from left to right, one per set bit of the tree size, largest first. A compact
+range never has more than 63 hashes.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -17,7 +17,7 @@ from msgspec import Meta
 
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
-from ledger.quotas import Recent
+from ledger.quotas import GenerationalCache
 from ledger.types import HASH_BYTES, Hash, LeafIndex, Natural, TreeSize
 
 EMPTY_ROOT = sha256(b"").digest()
@@ -37,7 +37,7 @@ def node_hash(left: bytes, right: bytes) -> bytes:
     return sha256(b"\x01" + left + right).digest()
 
 
-def grow(hashes: list[bytes], *, size: int, leaves: Iterable[bytes]) -> int:
+def extend_range(hashes: list[bytes], *, size: int, leaves: Iterable[bytes]) -> int:
     """Append leaf hashes to a compact range of `size` leaves, in place. Returns the new size."""
     for leaf in leaves:
         carry = size
@@ -50,10 +50,13 @@ def grow(hashes: list[bytes], *, size: int, leaves: Iterable[bytes]) -> int:
 
 
 class CompactRange(msgspec.Struct, frozen=True):
-    """The right edge of a tree: enough to append to it and to compute its root.
+    """The right edge of a tree, which suffices to append to it and to compute its root.
 
-    size: number of leaves. hashes: roots of its complete subtrees, largest (leftmost) first. Raises
-    ValueError unless there is one hash for each bit that is set in `size`.
+    Raises ValueError unless there is one hash per set bit of `size`.
+
+    Attributes:
+        size: Number of leaves.
+        hashes: Roots of the complete subtrees, largest (leftmost) first.
     """
 
     size: TreeSize = TreeSize(0)
@@ -70,7 +73,7 @@ class CompactRange(msgspec.Struct, frozen=True):
     def extend(self, leaves: Iterable[bytes]) -> "CompactRange":
         """Return the range with more leaves, given by their leaf hashes in order."""
         hashes = list(self.hashes)
-        size = grow(hashes, size=self.size, leaves=leaves)
+        size = extend_range(hashes, size=self.size, leaves=leaves)
         return CompactRange(TreeSize(size), tuple(hashes))
 
     def root(self) -> bytes:
@@ -111,19 +114,19 @@ def root_of(leaves: Sequence[bytes]) -> bytes:
     while len(level) > 1:
         nodes = iter(level)
         pairs = zip(nodes, nodes, strict=False)
-        above = [sha256(b"\x01" + left + right).digest() for left, right in pairs]
+        parents = [sha256(b"\x01" + left + right).digest() for left, right in pairs]
         if len(level) % 2:
-            above.append(level[-1])
-        level = above
+            parents.append(level[-1])
+        level = parents
     return level[0]
 
 
 def inclusion_proof(
     nodes: NodeReader, *, leaf_index: LeafIndex, tree_size: TreeSize
 ) -> tuple[bytes, ...]:
-    """Build the proof from a leaf to the root, lowest hash first (RFC 9162 §2.1.3.1).
+    """Build an inclusion proof, lowest hash first (RFC 9162 §2.1.3.1).
 
-    leaf_index: 0 ≤ leaf_index < tree_size. Raises ValueError outside that range.
+    Raises ValueError unless 0 ≤ leaf_index < tree_size.
     """
     if not 0 <= leaf_index < tree_size:
         raise ValueError(f"there is no leaf {leaf_index} in a tree of {tree_size}")
@@ -148,9 +151,9 @@ def _path(nodes: NodeReader, leaf_index: int, begin: int, end: int) -> list[byte
 def consistency_proof(
     nodes: NodeReader, *, old_size: TreeSize, new_size: TreeSize
 ) -> tuple[bytes, ...]:
-    """Build the proof that the old tree is a prefix of the new one (RFC 9162 §2.1.4.1).
+    """Build a consistency proof that the old tree is a prefix of the new one (RFC 9162 §2.1.4.1).
 
-    0 < old_size ≤ new_size. Equal sizes need no hashes. Raises ValueError outside that range.
+    The proof is empty if the sizes are equal. Raises ValueError unless 0 < old_size ≤ new_size.
     """
     if not 0 < old_size <= new_size:
         raise ValueError(f"no consistency proof leads from size {old_size} to {new_size}")
@@ -178,31 +181,31 @@ def _split(count: int) -> int:
 def _range_root(nodes: NodeReader, begin: int, end: int) -> bytes:
     """Return the root over leaves [begin, end).
 
-    begin: a multiple of the largest power of two ≤ end − begin.
+    `begin` must be a multiple of the largest power of two ≤ end − begin.
     """
-    pieces: list[bytes] = []
+    subtree_roots: list[bytes] = []
     while begin < end:
         level = (end - begin).bit_length() - 1
-        pieces.append(nodes(level, begin >> level))
+        subtree_roots.append(nodes(level, begin >> level))
         begin += 1 << level
-    root = pieces.pop()
-    while pieces:
-        root = node_hash(pieces.pop(), root)
+    root = subtree_roots.pop()
+    while subtree_roots:
+        root = node_hash(subtree_roots.pop(), root)
     return root
 
 
-# The tree as C2SP tlog-tiles divides it: tiles of 256 hashes, 8 levels high.
+# Tiles (C2SP tlog-tiles): 256 hashes wide and 8 tree levels high.
 #
-# A tile at level L and index N holds the roots of the complete subtrees of height 8·L numbered
-# N·256 … N·256 + 255. At level 0 these are leaf hashes. A full tile never changes. A store keeps
-# full tiles only. The unfinished right edge has at most 255 hashes a level, and is rebuilt from the
-# leaves and tiles below it.
+# The tile at level L and index N contains the roots of the complete subtrees of height 8·L numbered
+# N·256 … N·256 + 255. At level 0 these are leaf hashes. Full tiles are immutable, and only full
+# tiles are stored. The partial tiles at the right edge have at most 255 hashes per level and are
+# rebuilt from the leaves and tiles below them.
 
 TILE_HEIGHT = 8
 TILE_WIDTH = 1 << TILE_HEIGHT
 TILE_BYTES = TILE_WIDTH * HASH_BYTES
 LEVELS_MAX = 8
-"""Levels of tiles that a tree of up to 2⁶³ leaves has: 63 bits in steps of 8."""
+"""Number of tile levels in a tree of up to 2⁶³ leaves: 63 bits in steps of 8."""
 
 StoredTile: TypeAlias = Callable[[int, int], bytes]
 """(level, index) → the full tile's 8,192 bytes."""
@@ -210,14 +213,14 @@ StoredTile: TypeAlias = Callable[[int, int], bytes]
 StoredLeaf: TypeAlias = Callable[[LeafIndex], bytes]
 """Leaf index → the leaf's data."""
 
-TileRoots: TypeAlias = Recent[tuple[int, int], bytes]
+TileRoots: TypeAlias = GenerationalCache[tuple[int, int], bytes]
 """(level, index) → the root over that full tile."""
 
 TILE_ROOTS_MAX = 4_096
-"""Limit of the tile roots that are kept. A proof asks for at most 255 a level."""
+"""Size of the cache of tile roots. A proof reads at most 255 per level."""
 
-ROWS_MAX = 64
-"""Limit of the tiles that a reader of a stored tree keeps decoded, some 17 KiB each."""
+TILE_CACHE_SIZE = 64
+"""Size of a node reader's cache of decoded tiles, about 17 KiB each."""
 
 
 def edge_tiles(size: TreeSize) -> Iterator[tuple[int, int]]:
@@ -229,9 +232,9 @@ def edge_tiles(size: TreeSize) -> Iterator[tuple[int, int]]:
 
 
 class RightEdge:
-    """The unfinished tiles of a growing tree.
+    """The partial tiles at the right edge of a growing tree.
 
-    Invariant: level L holds the ((size >> 8·L) mod 256) newest hashes of that level.
+    Invariant: level L contains the last ((size >> 8·L) mod 256) hashes of that level.
     """
 
     __slots__ = ("_levels", "size")
@@ -243,7 +246,7 @@ class RightEdge:
 
     @classmethod
     def rebuild(cls, size: TreeSize, *, leaf: StoredLeaf, tile: StoredTile) -> "RightEdge":
-        """Rebuild the edge of a stored tree from at most 255 leaves and 255 full tiles a level."""
+        """Rebuild the edge of a stored tree from at most 255 leaves and 255 tiles per level."""
         levels: list[list[bytes]] = []
         count = int(size)
         for level in range(LEVELS_MAX):
@@ -281,7 +284,7 @@ class RightEdge:
             level += 1
 
     def partial(self, level: int) -> bytes:
-        """Return the unfinished tile at `level`: at most 255 hashes, joined."""
+        """Return the partial tile at `level`: at most 255 concatenated hashes."""
         return b"".join(self._levels[level])
 
 
@@ -293,53 +296,54 @@ def tile_root(tile: bytes) -> bytes:
 
 
 def hashes_of(tile: bytes) -> list[bytes]:
-    """Split a tile into its hashes. Raises Malformed if it is no whole number of them."""
+    """Split a tile into its hashes. Raises Malformed if its length is not a multiple of 32."""
     if len(tile) % HASH_BYTES:
-        raise Malformed("tile", f"{len(tile)} bytes are no whole number of hashes")
-    return [tile[place : place + HASH_BYTES] for place in range(0, len(tile), HASH_BYTES)]
+        raise Malformed("tile", f"{len(tile)} bytes are not a whole number of hashes")
+    return [tile[offset : offset + HASH_BYTES] for offset in range(0, len(tile), HASH_BYTES)]
 
 
 def node_reader(
     size: TreeSize, *, leaf: StoredLeaf, tile: StoredTile, roots: TileRoots | None = None
 ) -> NodeReader:
-    """Make a function that reads the roots of complete subtrees of a stored tree with `size`
-    leaves.
+    """Return a `NodeReader` over a stored tree with `size` leaves.
 
-    It hashes a root from the full tile that covers it, else from the leaves or tiles below. It
-    keeps the last ROWS_MAX tiles, so one reader serves any number of proofs.
-    roots: a shared cache of the roots of this tree's full tiles, which the reader uses and extends.
-    Without it a proof hashes up to 255 tiles a level.
+    It computes a subtree root from the full tile that covers it, or else from the leaves or tiles
+    below. It caches at most TILE_CACHE_SIZE tiles, so one reader can serve any number of proofs.
+
+    Args:
+        roots: A shared cache of this tree's tile roots, which the reader uses and fills. Without
+            it, a proof hashes up to 255 tiles per level.
     """
-    seen: Recent[tuple[int, int], list[bytes]] = Recent(ROWS_MAX)
+    tile_cache: GenerationalCache[tuple[int, int], list[bytes]] = GenerationalCache(TILE_CACHE_SIZE)
 
     def root(level: int, index: int) -> bytes:
-        known = None if roots is None else roots.get((level, index))
-        if known is None:
-            known = tile_root(tile(level, index))
+        result = None if roots is None else roots.get((level, index))
+        if result is None:
+            result = tile_root(tile(level, index))
             if roots is not None:
-                roots.put((level, index), known)
-        return known
+                roots.put((level, index), result)
+        return result
 
     def hashes(level: int, index: int) -> list[bytes]:
-        known = seen.get((level, index))
-        if known is None:
+        result = tile_cache.get((level, index))
+        if result is None:
             begin = index * TILE_WIDTH
             end = min(begin + TILE_WIDTH, size >> (TILE_HEIGHT * level))
             if end - begin == TILE_WIDTH:
-                known = hashes_of(tile(level, index))
+                result = hashes_of(tile(level, index))
             elif level == 0:
-                known = [leaf_hash(leaf(LeafIndex(at))) for at in range(begin, end)]
+                result = [leaf_hash(leaf(LeafIndex(at))) for at in range(begin, end)]
             else:
-                known = [root(level - 1, at) for at in range(begin, end)]
-            seen.put((level, index), known)
-        return known
+                result = [root(level - 1, at) for at in range(begin, end)]
+            tile_cache.put((level, index), result)
+        return result
 
     def read(level: int, index: int) -> bytes:
         tile_level, height = divmod(level, TILE_HEIGHT)
         begin = index << height
         row = hashes(tile_level, begin // TILE_WIDTH)
-        place = begin % TILE_WIDTH
-        part = row[place : place + (1 << height)]
+        offset = begin % TILE_WIDTH
+        part = row[offset : offset + (1 << height)]
         if len(part) != 1 << height:
             raise ValueError(f"subtree {level}/{index} is not complete in a tree of {size}")
         return root_of(part)
@@ -379,59 +383,62 @@ def index_path(index: int) -> str:
 
 
 def parse_index_path(path: str) -> int:
-    """Return the index of a path that `index_path` made. Raises Malformed for any other text."""
+    """Parse a path produced by `index_path`. Raises Malformed for any other string."""
     groups = path.split("/")
     index = 0
-    for place, group in enumerate(groups):
-        digits = group.removeprefix("x") if place < len(groups) - 1 else group
+    for offset, group in enumerate(groups):
+        digits = group.removeprefix("x") if offset < len(groups) - 1 else group
         if len(digits) != 3 or not (digits.isascii() and digits.isdigit()):
-            raise Malformed("tile path", f"{path!r} is no tile index")
+            raise Malformed("tile path", f"{path!r} is not a tile index")
         index = index * 1000 + int(digits)
     if index_path(index) != path:
-        raise Malformed("tile path", f"{path!r} is a second spelling of {index_path(index)!r}")
+        raise Malformed("tile path", f"{path!r} is a non-canonical form of {index_path(index)!r}")
     return index
 
 
 def encode_entries(leaves: Sequence[bytes]) -> bytes:
-    """Return an entry bundle: each leaf's data after its length in two bytes, big-endian."""
+    """Encode an entry bundle: each leaf's data prefixed by its length (2 bytes, big-endian)."""
     return b"".join(len(data).to_bytes(2, "big") + data for data in leaves)
 
 
 def parse_entries(bundle: bytes) -> list[bytes]:
-    """Read the leaves of an entry bundle, at most 256. Raises Malformed."""
+    """Parse an entry bundle into its leaves, at most 256. Raises Malformed."""
     leaves: list[bytes] = []
-    place = 0
-    while place < len(bundle):
-        end = place + 2 + int.from_bytes(bundle[place : place + 2], "big")
+    offset = 0
+    while offset < len(bundle):
+        end = offset + 2 + int.from_bytes(bundle[offset : offset + 2], "big")
         if end > len(bundle):
             raise Malformed("entry bundle", f"it ends within entry {len(leaves)}")
-        leaves.append(bundle[place + 2 : end])
-        place = end
+        leaves.append(bundle[offset + 2 : end])
+        offset = end
     if len(leaves) > TILE_WIDTH:
         raise Malformed("entry bundle", f"{len(leaves)} entries, at most {TILE_WIDTH} allowed")
     return leaves
 
 
-# Heads of growing lists: one small value in the state that commits to a whole list.
+# List heads: a small state value that commits to a whole append-only list.
 #
-# The receipts of a grant, the grants of a dataset and other lists that only grow are not in the
-# state. Only their *head* is: the number of items, and the compact range of the RFC 6962 tree over
-# them. A list is complete, as of a checkpoint, exactly if it gives the head that the state proves.
+# Append-only lists, such as the receipts of a grant or the grants of a dataset, are not stored in
+# the state. Only their *head* is: the item count and the compact range of the RFC 6962 tree over
+# the items. A list is complete as of a checkpoint if and only if it reproduces the head that the
+# state proves.
 
 
 class ListHead(Format, frozen=True):
-    """The commitment to a list that only grows.
+    """The commitment to an append-only list.
 
-    count: items so far. hashes: the compact range over their leaf hashes, largest subtree first.
+    Attributes:
+        count: Number of items so far.
+        hashes: The compact range over the items' leaf hashes, largest subtree first.
     """
 
     count: Natural = 0
     hashes: Annotated[tuple[Hash, ...], Meta(max_length=63)] = ()
 
     def append(self, items: Iterable[bytes]) -> "ListHead":
-        """Return the head after more items, each a few bytes, in order."""
+        """Return the head after appending `items` in order."""
         hashes = list(self.hashes)
-        count = grow(hashes, size=self.count, leaves=map(leaf_hash, items))
+        count = extend_range(hashes, size=self.count, leaves=map(leaf_hash, items))
         return ListHead(count, tuple(hashes))
 
     def root(self) -> bytes:
@@ -439,7 +446,7 @@ class ListHead(Format, frozen=True):
         return CompactRange(TreeSize(self.count), self.hashes).root()
 
     def to_bytes(self) -> bytes:
-        """Return the head as a state value."""
+        """Encode the head as a state value."""
         return encode(self)
 
 
@@ -449,17 +456,17 @@ _HEAD: Decoder[ListHead] = Decoder(ListHead, what="list head", bytes_max=4096)
 
 
 def parse_list_head(data: bytes) -> ListHead:
-    """Read a head from its state value. Raises Malformed."""
+    """Parse a list head from a state value. Raises Malformed."""
     return checked_head(_HEAD.decode(data))
 
 
 def checked_head(head: ListHead) -> ListHead:
-    """Check a head that was decoded as part of another value, and return it. Raises Malformed."""
+    """Validate and return a head that was decoded as part of another value. Raises Malformed."""
     if len(head.hashes) != head.count.bit_count():
-        raise Malformed("list head", "it has not one hash per set bit of its count")
+        raise Malformed("list head", "it does not have one hash per set bit of its count")
     return head
 
 
-def rebuilds(head: ListHead, items: Iterable[bytes]) -> bool:
+def matches_head(head: ListHead, items: Iterable[bytes]) -> bool:
     """Return True if `items`, in order, are exactly the list that `head` commits to."""
     return EMPTY_LIST.append(items) == head

@@ -1,8 +1,8 @@
-"""The ledger's basic types for numbers and names.
+"""Basic types for the ledger's numbers, keys and names.
 
-A Raft index, a block's height, a leaf's index and a tree's size are all integers, and easy to
-confuse. They therefore have distinct types. Indexes start from 0, heights from 0 (genesis). The
-next leaf's index is the tree's size.
+Raft indexes, block heights, leaf indexes and tree sizes are all integers and easy to confuse, so
+they have distinct types. Leaf indexes start at 0, and so do heights (genesis). The index of the
+next leaf equals the tree size.
 """
 
 from typing import Annotated, NewType, TypeAlias
@@ -10,7 +10,7 @@ from typing import Annotated, NewType, TypeAlias
 from msgspec import Meta
 
 Height = NewType("Height", int)
-"""A block's place in the chain; genesis is 0. Equal to the block's Raft index from 1 on."""
+"""A block's position in the chain. Genesis is 0, and from 1 on it equals the block's Raft index."""
 
 LeafIndex = NewType("LeafIndex", int)
 """A leaf's index in the Merkle tree, from 0 (RFC 9162 §2.1.1)."""
@@ -39,4 +39,4 @@ Positive: TypeAlias = Annotated[int, Meta(ge=1, le=2**63 - 1)]
 """The height and tree size of a checkpoint."""
 
 Identifier: TypeAlias = Annotated[str, Meta(pattern=r"\A[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?\Z")]
-"""A short name for machines."""
+"""A machine-readable short name (slug)."""

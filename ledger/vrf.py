@@ -1,11 +1,12 @@
-"""A verifiable random function: ECVRF-EDWARDS25519-SHA512-TAI (RFC 9381), on libsodium.
+"""A verifiable random function: ECVRF-EDWARDS25519-SHA512-TAI (RFC 9381), built on libsodium.
 
-The holder of a private key computes one *output* for each message. Nobody else can compute it or
-tell it from random bytes. With the *proof*, everybody who has the public key can check it.
+The private key determines one *output* per message. Without that key, the output can be neither
+computed nor distinguished from random bytes. Anyone with the public key can verify it using the
+*proof*.
 
-Keys and proofs are in their one canonical encoding, and each point in them is of prime order. RFC
-9381 asks less of the proof's point. An honest prover never makes another one, and the stricter rule
-leaves no second proof with the same output and another point.
+Keys and proofs must be canonically encoded, and every point in them must be of prime order. This is
+stricter than RFC 9381 for the proof's point. An honest prover always satisfies it, and it rules out
+a second proof with the same output but a different point.
 """
 
 from hashlib import sha512
@@ -18,7 +19,7 @@ from ledger.signatures import check_public_key
 
 SEED_BYTES = 32
 PROOF_BYTES = 80
-"""A point, 32 bytes; the challenge, 16 bytes; a scalar below the group's order, 32 bytes."""
+"""A point (32 bytes), the challenge (16 bytes) and a scalar below the group order (32 bytes)."""
 
 _ORDER = 2**252 + 27742317777372353535851937790883648493
 _FIELD = 2**255 - 19
@@ -32,16 +33,16 @@ _add = nacl.bindings.crypto_core_ed25519_add
 _subtract = nacl.bindings.crypto_core_ed25519_sub
 _times_base = nacl.bindings.crypto_scalarmult_ed25519_base_noclamp
 _times = nacl.bindings.crypto_scalarmult_ed25519_noclamp
-"""Refuses points that are not canonical or not of prime order."""
+"""Rejects points that are not canonical or not of prime order."""
 
 
 class VrfKey:
-    """A private key that computes outputs and proofs. It takes the seeds of RFC 8032."""
+    """A VRF private key, derived from an RFC 8032 seed."""
 
     __slots__ = ("_cleared", "_prefix", "_scalar", "_secret", "public_key")
 
     def __init__(self, seed: bytes) -> None:
-        """Derive the key. seed: 32 random bytes. Raises ValueError for another length."""
+        """Derive the key from 32 random bytes. Raises ValueError for any other length."""
         if len(seed) != SEED_BYTES:
             raise ValueError(f"a private key's seed has {SEED_BYTES} bytes")
         expanded = sha512(seed).digest()
@@ -56,44 +57,44 @@ class VrfKey:
         return f"VrfKey({self.public_key.hex()[:16]}…)"
 
     def output(self, message: bytes) -> bytes:
-        """Return the output for a message, 64 bytes. It takes half of a proof's time.
+        """Return the output for a message, 64 bytes, in half the time that a proof takes.
 
-        A hashed message is a point of prime order. So the cofactor may go into the scalar.
+        The message hashes to a point of prime order, so the cofactor can be folded into the scalar.
         """
-        return _hashed(_times(self._cleared, _to_curve(self.public_key, message)))
+        return _hash_output(_times(self._cleared, _to_curve(self.public_key, message)))
 
     def prove(self, message: bytes) -> bytes:
-        """Return the proof of a message's output, 80 bytes. `output_of` gives the output."""
+        """Return the proof for a message, 80 bytes. `output_of` extracts the output from it."""
         hashed = _to_curve(self.public_key, message)
         point = _times(self._scalar, hashed)
         nonce = int.from_bytes(sha512(self._prefix + hashed).digest(), "little") % _ORDER
-        once = _scalar(nonce)
+        nonce_scalar = _scalar(nonce)
         challenge = _challenge(
-            self.public_key, hashed, point, _times_base(once), _times(once, hashed)
+            self.public_key, hashed, point, _times_base(nonce_scalar), _times(nonce_scalar, hashed)
         )
-        answer = nonce + int.from_bytes(challenge, "little") * self._secret
-        return point + challenge + _scalar(answer)
+        response = nonce + int.from_bytes(challenge, "little") * self._secret
+        return point + challenge + _scalar(response)
 
 
 def output_of(proof: bytes) -> bytes:
-    """Return the output that a valid proof shows, 64 bytes. It checks nothing."""
+    """Return the output of a proof, 64 bytes, without verifying the proof."""
     return _output(proof[:32])
 
 
-def verified(public_key: bytes, message: bytes, proof: bytes) -> bytes | None:
-    """Return the output for a message, 64 bytes, or None if the proof or the key is invalid."""
-    point, challenge, answer = proof[:32], proof[32:48], proof[48:]
-    if len(proof) != PROOF_BYTES or int.from_bytes(answer, "little") >= _ORDER:
+def verify_proof(public_key: bytes, message: bytes, proof: bytes) -> bytes | None:
+    """Verify a proof. Returns the output (64 bytes), or None if the proof or key is invalid."""
+    point, challenge, response = proof[:32], proof[32:48], proof[48:]
+    if len(proof) != PROOF_BYTES or int.from_bytes(response, "little") >= _ORDER:
         return None
     try:
         check_public_key(public_key)
         hashed = _to_curve(public_key, message)
         scalar = challenge + bytes(16)
-        one = _subtract(_times_base(answer), _times(scalar, public_key))
-        other = _subtract(_times(answer, hashed), _times(scalar, point))
+        u = _subtract(_times_base(response), _times(scalar, public_key))
+        v = _subtract(_times(response, hashed), _times(scalar, point))
     except (BadKey, SodiumError):
         return None
-    if _challenge(public_key, hashed, point, one, other) != challenge:
+    if _challenge(public_key, hashed, point, u, v) != challenge:
         return None
     return _output(point)
 
@@ -103,7 +104,7 @@ def _scalar(number: int) -> bytes:
 
 
 def _times_cofactor(point: bytes) -> bytes:
-    """Return 8 · point. Raises SodiumError if it is no point."""
+    """Return 8 · point. Raises SodiumError if it is not a curve point."""
     for _ in range(3):
         point = _add(point, point)
     return point
@@ -111,13 +112,13 @@ def _times_cofactor(point: bytes) -> bytes:
 
 def _to_curve(public_key: bytes, message: bytes) -> bytes:
     """Hash a message to a point of prime order, by try and increment (RFC 9381 §5.4.1.1)."""
-    head = _SUITE + _TO_CURVE + public_key + message
+    prefix = _SUITE + _TO_CURVE + public_key + message
     for attempt in range(256):
-        found = sha512(head + bytes([attempt]) + _END).digest()[:32]
-        if int.from_bytes(found, "little") % 2**255 >= _FIELD:
+        candidate = sha512(prefix + bytes([attempt]) + _END).digest()[:32]
+        if int.from_bytes(candidate, "little") % 2**255 >= _FIELD:
             continue
         try:
-            point = _times_cofactor(found)
+            point = _times_cofactor(candidate)
         except SodiumError:
             continue
         if point != _IDENTITY:
@@ -130,8 +131,8 @@ def _challenge(*points: bytes) -> bytes:
 
 
 def _output(point: bytes) -> bytes:
-    return _hashed(_times_cofactor(point))
+    return _hash_output(_times_cofactor(point))
 
 
-def _hashed(cleared: bytes) -> bytes:
+def _hash_output(cleared: bytes) -> bytes:
     return sha512(_SUITE + _OUTPUT + cleared + _END).digest()

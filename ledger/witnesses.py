@@ -37,7 +37,7 @@ NAME_BYTES_MAX = 255
 
 @dataclass(frozen=True, slots=True)
 class VerifierKey:
-    """A log's or witness's public key as note tools write it (c2sp.org/signed-note)."""
+    """A log's or witness's public key in the format of note tools (c2sp.org/signed-note)."""
 
     name: str
     signature_type: int
@@ -51,14 +51,14 @@ class VerifierKey:
         """The 4 bytes that this key's signature lines carry."""
         return key_id(self.name, self.signature_type, self.public_key)
 
-    def made(self, line: NoteSignature) -> bool:
-        """Return True if a signature line names this key. The signature is not checked."""
+    def matches(self, line: NoteSignature) -> bool:
+        """Return True if a signature line refers to this key. Does not verify the signature."""
         return (line.key_name, line.key_id) == (self.name, self.key_id)
 
 
 @dataclass(frozen=True, slots=True)
 class AddCheckpoint:
-    """A request to a witness. old_size: size of the checkpoint at which the proof begins."""
+    """A request to a witness. `old_size` is the tree size at which the consistency proof starts."""
 
     old_size: int
     proof: tuple[bytes, ...]
@@ -66,12 +66,12 @@ class AddCheckpoint:
 
     def to_bytes(self) -> bytes:
         """Return the request's body."""
-        hashes = "".join(f"{base64.b64encode(each).decode('ascii')}\n" for each in self.proof)
+        hashes = "".join(f"{base64.b64encode(digest).decode('ascii')}\n" for digest in self.proof)
         return f"old {self.old_size}\n{hashes}\n".encode("ascii") + self.note.to_bytes()
 
 
 def parse_verifier_key(text: str) -> VerifierKey:
-    """Read a verifier key: name+key id+base64 of (type ‖ public key). Raises Malformed."""
+    """Parse a verifier key: name+key id+base64 of (type ‖ public key). Raises Malformed."""
     name, _, rest = text.partition("+")
     identifier, _, encoded = rest.partition("+")
     try:
@@ -82,20 +82,20 @@ def parse_verifier_key(text: str) -> VerifierKey:
         raise Malformed("verifier key", f"{text[:60]!r} is not name+key id+base64")
     if len(raw) - 1 != PUBLIC_KEY_BYTES.get(raw[0]):
         raise Malformed("verifier key", f"{name}: a key of type {raw[0]} is not of this length")
-    known = VerifierKey(name, raw[0], raw[1:])
-    if known.key_id.hex() != identifier:
-        raise Malformed("verifier key", f"{name}: its key id is not that of its name and key")
-    return known
+    key = VerifierKey(name, raw[0], raw[1:])
+    if key.key_id.hex() != identifier:
+        raise Malformed("verifier key", f"{name}: its key id does not match its name and key")
+    return key
 
 
 def parse_cosignatures(body: bytes) -> tuple[NoteSignature, ...]:
-    """Read a witness's answer: one or more signature lines. Raises Malformed."""
+    """Parse a witness's response: one or more signature lines. Raises Malformed."""
     try:
         text = body.decode("utf-8")
     except UnicodeDecodeError:
-        raise Malformed("answer", "it is not UTF-8") from None
+        raise Malformed("response", "it is not UTF-8") from None
     if not text.endswith("\n"):
-        raise Malformed("answer", "its last line does not end")
+        raise Malformed("response", "its last line does not end")
     return signature_lines(text[:-1].split("\n"))
 
 
@@ -105,7 +105,7 @@ def is_valid_cosignature(line: NoteSignature, text: bytes, key: VerifierKey) -> 
     The format is `cosignature/v1` of c2sp.org/tlog-cosignature: a timestamp in Unix seconds, below
     2**63, followed by an Ed25519 signature of 64 bytes.
     """
-    if not key.made(line) or len(line.signature) != TIMESTAMP_BYTES + 64:
+    if not key.matches(line) or len(line.signature) != TIMESTAMP_BYTES + 64:
         return False
     timestamp_s = int.from_bytes(line.signature[:TIMESTAMP_BYTES], "big")
     message = f"cosignature/v1\ntime {timestamp_s}\n".encode("ascii") + text

@@ -1,14 +1,26 @@
-"""A department's node: the deterministic replica and everything around it.
+"""A department's node: the deterministic replica and the I/O around it.
 
-| room        | content                                                     |
-|-------------|-------------------------------------------------------------|
-| `replica/`  | inputs, one turn, effects; it imports nothing of the others |
-| `shell/`    | event loop, threads, clocks, disk, logs                     |
-| `peers/`    | TLS, frames, queues, calls between nodes                    |
-| `exchange/` | provider, consumer, sources                                 |
-| `http/`     | routes for apps                                             |
-| `console/`  | web pages for officials and citizens                        |
-| `operator/` | the operator's commands                                     |
+Start reading at `server/wiring.py`, which assembles the components. The table lists the layers from
+top to bottom. A layer imports only from those below it (see `tool.importlinter` in
+`pyproject.toml`).
 
-`server/` joins them.
+| package        | responsibility                                                    |
+|----------------|-------------------------------------------------------------------|
+| `admin/`       | the `concordat-node` commands                                     |
+| `server/`      | the server process: wiring, signals, configuration reload         |
+| `console/`     | web pages for officials and citizens                              |
+| `http/`        | the HTTP API: routes, authentication, admission control           |
+| `tasks/`       | background tasks: block sync, state sync, health checks, email    |
+| `privacy/`     | access logs of personal data, and inquiries                       |
+| `exchange/`    | data exchange: provider, consumer, release gate, vault            |
+| `sources/`     | connectors to a department's databases, files and HTTP APIs       |
+| `runtime/`     | drives the replica on the event loop and performs its I/O         |
+| `peers/`       | TLS connections and RPC between nodes                             |
+| `storage/`     | LevelDB stores, group commit, the watermark                       |
+| `credentials/` | private keys, API tokens, the TLS certificate                     |
+| `config.py`    | the settings of `node.toml`                                       |
+| `roles.py`     | the roles of tokens and console users                             |
+| `system/`      | utilities: files, sockets, threads, logging, rate limiting        |
+| `errors.py`    | operational errors and their remedies                             |
+| `replica/`     | the replicated state machine, which performs no I/O               |
 """

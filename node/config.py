@@ -1,7 +1,7 @@
-"""The node's configuration: one TOML file. Every key has a unit, a default and a check.
+"""Loads and validates the node's configuration file, `node.toml`.
 
-Paths are relative to the file. An unknown key is an error that names the nearest right one, so a
-misspelt limit never silently stays at its default.
+Paths are relative to the file. An unknown key is an error that suggests the closest valid name, so
+a misspelt limit never silently keeps its default.
 """
 
 import ipaddress
@@ -23,8 +23,8 @@ from ledger.errors import Malformed
 from ledger.notes import COSIGNATURE_TYPE
 from ledger.witnesses import VerifierKey, parse_verifier_key
 from node.errors import ConfigInvalid, did_you_mean
-from node.replica.settings import IntakeLimits, QueueLimits, ReplicaSettings
-from node.roles import READERS
+from node.replica.settings import MempoolLimits, QueueLimits, ReplicaSettings
+from node.roles import READER_ROLES
 from node.system.files import unavailable
 
 T = TypeVar("T")
@@ -32,163 +32,185 @@ T = TypeVar("T")
 _PORT = re.compile(r"[0-9]{1,5}")
 
 
-def _setting(default: Any, meaning: str) -> Any:
-    return field(default=default, metadata={"meaning": meaning})
+def _setting(default: Any, description: str) -> Any:
+    return field(default=default, metadata={"description": description})
 
 
 @dataclass(frozen=True, slots=True)
 class NodeSection:
-    """The node's department, and the paths of its files."""
+    """The node's department and file locations."""
 
-    department: str = _setting("", "the department's short name, as in genesis; required")
-    genesis: str = _setting("genesis.json", "the genesis file")
-    keys: str = _setting("keys", "the folder of private keys; never part of a backup")
-    data: str = _setting("data", "the folder of the ledger's store")
-    tokens: str = _setting("tokens.json", "the file of hashed bearer tokens")
-    spool: str = _setting("spool", "the folder of the encrypted vault and results under way")
-    backups_for: str = _setting(
-        "", "the public key that backups are encrypted for, `age1…`; `init` names the recovery key"
+    department: str = _setting("", "short name of the department, as in the genesis file; required")
+    genesis: str = _setting("genesis.json", "path of the genesis file")
+    keys: str = _setting("keys", "directory of the private keys; never included in a backup")
+    data: str = _setting("data", "directory of the ledger store")
+    tokens: str = _setting("tokens.json", "file of hashed bearer tokens")
+    spool: str = _setting("spool", "directory of the encrypted vault and of results in transit")
+    backup_recipient: str = _setting(
+        "", "age public key (`age1…`) that encrypts backups; `init` sets it to the recovery key"
     )
 
 
 @dataclass(frozen=True, slots=True)
 class RpcSection:
-    """Settings of the connections with peers."""
+    """Connections to other nodes."""
 
-    listen: str = _setting("0.0.0.0:7400", "address and port for peers, TLS 1.3")
+    listen: str = _setting("0.0.0.0:7400", "host:port to listen on for peers (TLS 1.3)")
     address: str = _setting(
-        "", "host:port under which peers reach this node, if it has moved; empty: as enrolled"
+        "", "host:port advertised to peers if the node has moved; empty: the enrolled address"
     )
-    tick_ms: Annotated[int, Meta(ge=5)] = _setting(50, "length of a consensus tick, milliseconds")
-    election_ticks: Annotated[int, Meta(ge=4)] = _setting(
-        10, "ticks without a leader before a campaign"
+    tick_ms: Annotated[int, Meta(ge=5)] = _setting(
+        50, "length of a consensus tick, in milliseconds"
     )
+    election_ticks: Annotated[int, Meta(ge=4)] = _setting(10, "election timeout, in ticks")
     protocol_version: Annotated[int, Meta(ge=1)] = _setting(
-        PROTOCOL_VERSION, "newest version spoken with peers"
+        PROTOCOL_VERSION, "highest peer protocol version to use"
     )
     queue_messages_max: Annotated[int, Meta(ge=16)] = _setting(
-        4_096, "messages that wait for one peer"
+        4_096, "maximum messages queued for one peer"
     )
     queue_bytes_max: Annotated[int, Meta(ge=33_554_432)] = _setting(
-        67_108_864, "bytes that wait for one peer"
+        67_108_864, "maximum bytes queued for one peer"
     )
     clock_tolerance_ms: Annotated[int, Meta(ge=1_000)] = _setting(
-        2_000, "how far a peer's clock may be off before that is an alarm, milliseconds"
+        2_000, "clock skew with a peer above which an alarm is raised, in milliseconds"
     )
 
 
 @dataclass(frozen=True, slots=True)
 class HttpSection:
-    """Settings of the HTTP interface for apps."""
+    """The HTTP API for applications."""
 
-    listen: str = _setting("127.0.0.1:8400", "address and port for apps")
-    tls_certificate: str = _setting("", "PEM file; empty for plain HTTP behind a proxy")
-    tls_key: str = _setting("", "PEM file of the certificate's key")
+    listen: str = _setting("127.0.0.1:8400", "host:port to listen on for applications")
+    tls_certificate: str = _setting("", "PEM certificate file; empty: plain HTTP, behind a proxy")
+    tls_key: str = _setting("", "PEM file of the certificate's private key")
     trusted_proxies: str = _setting(
         "127.0.0.1, ::1",
         "proxies whose X-Forwarded-* headers are honoured: addresses or networks, comma-separated",
     )
     body_bytes_max: Annotated[int, Meta(ge=4_096)] = _setting(
-        4_194_304, "largest request body, bytes"
+        4_194_304, "maximum size of a request body, in bytes"
     )
     wait_timeout_ms: Annotated[int, Meta(ge=100)] = _setting(
-        10_000, "longest wait for certification"
+        10_000, "maximum time that a request waits for certification, in milliseconds"
     )
-    page_max: Annotated[int, Meta(ge=1)] = _setting(500, "most items in one page of a list")
+    page_max: Annotated[int, Meta(ge=1)] = _setting(500, "maximum items in one page of a list")
     connections_max: Annotated[int, Meta(ge=8)] = _setting(
-        4_096, "connections at once; never more than half of the file descriptors"
+        4_096, "maximum open connections; capped at half of the file descriptor limit"
     )
     requests_max: Annotated[int, Meta(ge=2)] = _setting(
-        1_000, "requests that write or exchange at once"
+        1_000, "maximum concurrent write and exchange requests"
     )
-    reads_max: Annotated[int, Meta(ge=2)] = _setting(64, "other requests at once")
-    streams_max: Annotated[int, Meta(ge=1)] = _setting(100, "event streams open at once")
+    reads_max: Annotated[int, Meta(ge=2)] = _setting(64, "maximum concurrent read requests")
+    streams_max: Annotated[int, Meta(ge=1)] = _setting(100, "maximum open event streams")
 
 
 @dataclass(frozen=True, slots=True)
 class LimitsSection:
-    """Limits of work under way. Beyond them requests are refused with Retry-After."""
+    """Resource limits. Under overload, requests are rejected with Retry-After (backpressure)."""
 
-    block_records_max: Annotated[int, Meta(ge=1)] = _setting(500, "records in one proposed block")
-    log_entries_kept: Annotated[int, Meta(ge=10)] = _setting(
-        1_000, "certified entries kept in the Raft log"
+    block_records_max: Annotated[int, Meta(ge=1)] = _setting(
+        500, "maximum records in a proposed block"
     )
-    waiting_records_max: Annotated[int, Meta(ge=10)] = _setting(
-        20_000, "own records not yet in a block"
+    log_entries_retained: Annotated[int, Meta(ge=10)] = _setting(
+        1_000, "certified entries retained in the Raft log; peers further behind use block sync"
     )
-    waiting_bytes_max: Annotated[int, Meta(ge=8_388_608)] = _setting(67_108_864, "their bytes")
-    queue_records_max: Annotated[int, Meta(ge=10)] = _setting(40_000, "records a leader queues")
-    queue_bytes_max: Annotated[int, Meta(ge=8_388_608)] = _setting(134_217_728, "their bytes")
+    pending_records_max: Annotated[int, Meta(ge=10)] = _setting(
+        20_000, "maximum records submitted to this node and not yet in a block"
+    )
+    pending_bytes_max: Annotated[int, Meta(ge=8_388_608)] = _setting(
+        67_108_864, "maximum total size of pending records, in bytes"
+    )
+    queue_records_max: Annotated[int, Meta(ge=10)] = _setting(
+        40_000, "maximum records queued by the leader"
+    )
+    queue_bytes_max: Annotated[int, Meta(ge=8_388_608)] = _setting(
+        134_217_728, "maximum total size of the leader's queue, in bytes"
+    )
     exchanges_in_flight_max: Annotated[int, Meta(ge=1)] = _setting(
-        2_000, "exchanges served or asked at once; one department or app gets half"
+        2_000, "maximum concurrent exchanges; one department or application may use half"
     )
-    result_rows_max: Annotated[int, Meta(ge=1)] = _setting(10_000, "rows in one exchange")
-    result_bytes_max: Annotated[int, Meta(ge=1_024)] = _setting(16_777_216, "bytes in one exchange")
+    result_rows_max: Annotated[int, Meta(ge=1)] = _setting(10_000, "maximum rows in one exchange")
+    result_bytes_max: Annotated[int, Meta(ge=1_024)] = _setting(
+        16_777_216, "maximum bytes in one exchange"
+    )
     spool_bytes_max: Annotated[int, Meta(ge=1_048_576)] = _setting(
-        4_294_967_296, "results under way, each side"
+        4_294_967_296, "maximum bytes of results in transit, for provider and consumer each"
     )
-    source_timeout_ms: Annotated[int, Meta(ge=100)] = _setting(5_000, "longest wait for a source")
+    source_timeout_ms: Annotated[int, Meta(ge=100)] = _setting(
+        5_000, "timeout of a source query, in milliseconds"
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class WitnessSection:
-    """How this node asks external witnesses to cosign its checkpoints (C2SP tlog-witness)."""
+    """Cosigning of this node's checkpoints by external witnesses (C2SP tlog-witness)."""
 
     interval_ms: Annotated[int, Meta(ge=1_000)] = _setting(
-        60_000, "time between two rounds of asking witnesses"
+        60_000, "interval between rounds of cosigning requests, in milliseconds"
     )
-    timeout_ms: Annotated[int, Meta(ge=100)] = _setting(10_000, "longest wait for one witness")
+    timeout_ms: Annotated[int, Meta(ge=100)] = _setting(
+        10_000, "timeout of a request to a witness, in milliseconds"
+    )
 
 
 @dataclass(frozen=True, slots=True)
 class ConsoleSection:
-    """Settings of the pages for people in the browser."""
+    """The web console."""
 
-    enabled: bool = _setting(True, "serve the pages under /console at `http.listen`")
+    enabled: bool = _setting(True, "serve the console under /console at `http.listen`")
     time_zone: str = _setting(
-        "", "time zone of the times shown, as Asia/Shanghai; empty: the machine's"
+        "", "time zone for displayed times, such as Asia/Shanghai; empty: the system's"
     )
-    address: str = _setting("", "address of the pages, as https://data.example")
+    public_url: str = _setting("", "public base URL of the console, such as https://data.example")
     issuer: str = _setting(
-        "", "the department's OpenID Connect provider, a URL; empty: people sign in with tokens"
+        "", "URL of the department's OpenID Connect provider; empty: users sign in with tokens"
     )
-    client_id: str = _setting("", "the name of this program at the provider")
-    client_secret_file: str = _setting("", "the file of its secret there, mode 0600")
-    scope: str = _setting("openid profile", "what the provider is asked for")
-    role_claim: str = _setting("groups", "the claim with a person's groups, as realm_access.roles")
+    client_id: str = _setting("", "OpenID Connect client ID")
+    client_secret_file: str = _setting("", "file containing the client secret, mode 0600")
+    scope: str = _setting("openid profile", "OpenID Connect scopes to request")
+    role_claim: str = _setting(
+        "groups", "claim that lists a user's groups, such as realm_access.roles"
+    )
     my_data_secret_file: str = _setting(
-        "", "the file of the secret of /my-data at the issuer that the ledger names, mode 0600"
+        "", "file containing the client secret of /my-data at the issuer on the ledger, mode 0600"
     )
 
 
 @dataclass(frozen=True, slots=True)
 class MailSection:
-    """Settings of the mails that say what waits for people of the department."""
+    """Email notifications about pending work."""
 
-    server: str = _setting("", "the mail server, as mail.example:587; empty: no mails")
+    server: str = _setting("", "SMTP server, such as mail.example:587; empty: no email is sent")
     security: Literal["starttls", "tls", "none"] = _setting(
-        "starttls", "`starttls`, `tls` from the first byte on, or `none`"
+        "starttls", "`starttls`, `tls` (implicit TLS) or `none`"
     )
-    sender: str = _setting("", "the address from which the mails come")
+    sender: str = _setting("", "sender address")
     stewards: str = _setting(
-        "", "addresses of those who decide about requests, with commas between"
+        "", "comma-separated addresses of the stewards, who decide on requests"
     )
-    delegates: str = _setting("", "addresses of those who vote on proposals, with commas between")
-    user: str = _setting("", "the name of this node at the mail server; empty: it needs none")
-    password_file: str = _setting("", "the file of the password there, mode 0600")
-    language: Literal["en", "zh-Hans"] = _setting("en", "language of the mails, `en` or `zh-Hans`")
+    delegates: str = _setting(
+        "", "comma-separated addresses of the delegates, who vote on proposals"
+    )
+    user: str = _setting("", "SMTP user name; empty: no authentication")
+    password_file: str = _setting("", "file containing the SMTP password, mode 0600")
+    language: Literal["en", "zh-Hans"] = _setting("en", "language of the emails, `en` or `zh-Hans`")
 
 
 @dataclass(frozen=True, slots=True)
 class Config:
-    """The whole configuration. sources: as `node.sources` reads it.
+    """A validated configuration file.
 
-    file: absolute path of the file. It may be a link whose target changes. Paths in the
-    configuration are relative to the folder of the file to which it leads.
-    witnesses: verifier keys of external witnesses, by URL.
-    consoles: addresses of other departments' pages, by department.
-    guests: folders of the departments that this node hosts, by department. Each has a `node.toml`.
-    roles: of people who sign in at the department's provider, by their groups there.
+    Attributes:
+        peers: Address overrides, by node id.
+        witnesses: Verifier keys of external witnesses, by URL.
+        hosted_departments: Directory of each department that this node hosts. Each contains its own
+            `node.toml`.
+        consoles: Console URLs of other departments, by department.
+        roles: Console roles, by group at the OpenID Connect provider.
+        sources: The raw `[sources]` table, which `node.sources` parses.
+        file: Absolute path of the file. It may be a symlink whose target changes. Paths in the
+            configuration are relative to the target's directory.
     """
 
     node: NodeSection
@@ -200,7 +222,7 @@ class Config:
     mail: MailSection
     peers: Mapping[str, str]
     witnesses: Mapping[str, tuple[VerifierKey, ...]]
-    guests: Mapping[str, str]
+    hosted_departments: Mapping[str, str]
     consoles: Mapping[str, str]
     roles: Mapping[str, str]
     sources: Mapping[str, Any]
@@ -208,13 +230,14 @@ class Config:
 
     @property
     def base(self) -> Path:
-        """The folder of the configuration file, with links followed now."""
+        """The directory of the configuration file. Symlinks are resolved on each access."""
         return self.file.resolve().parent
 
     def path(self, value: str) -> Path:
-        """Return the absolute path of a file that the node opens once, with links followed now.
+        """Resolve a configured path, including its symlinks.
 
-        For files that may be renewed, join `base` and the value.
+        Use this for files that the node opens once. For a file that may be replaced while the node
+        runs, use `base / value`.
         """
         return (self.base / value).resolve()
 
@@ -229,25 +252,32 @@ SECTIONS: dict[str, type] = {
     "mail": MailSection,
 }
 
-_TABLES = ("peers", "sources", "witnesses", "guests", "consoles", "roles")
-"""Sections whose keys are names."""
+_TABLES = ("peers", "sources", "witnesses", "hosted_departments", "consoles", "roles")
+"""Sections whose keys the operator chooses."""
 
 
 def load_config(path: Path) -> Config:
-    """Read and check a configuration file. Raises ConfigInvalid with file and key."""
+    """Read and validate a configuration file.
+
+    Raises:
+        ConfigInvalid: The file is unreadable or invalid. The message names the file and the key.
+    """
     try:
         content = tomllib.loads(path.read_text(encoding="utf-8"))
     except FileNotFoundError as error:
         raise ConfigInvalid(
             f"cannot read {path}: {error.strerror}",
-            remedy="Name the node's configuration with --config, or go to its folder first. If "
-            "that folder is lost, `concordat-node restore` makes a new node from a backup.",
+            remedy=(
+                "Pass the node's configuration with --config, or change to its directory. If "
+                "that directory is lost, `concordat-node restore` creates a new node from a "
+                "backup."
+            ),
         ) from None
     except OSError as error:
         remedy = unavailable(error).remedy
         raise ConfigInvalid(f"cannot read {path}: {error.strerror}", remedy=remedy) from None
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise ConfigInvalid(f"{path} is not TOML: {error}") from None
+        raise ConfigInvalid(f"{path} is not valid TOML: {error}") from None
     known = [*SECTIONS, *_TABLES]
     for name in content:
         if name not in known:
@@ -258,24 +288,26 @@ def load_config(path: Path) -> Config:
     }
     config = Config(
         **sections,
-        peers=_peers(path, content.get("peers", {})),
-        witnesses=_witnesses(path, content.get("witnesses", {})),
-        guests=_string_table(path, "guests", content.get("guests", {})),
-        consoles=_consoles(path, content.get("consoles", {})),
-        roles=_string_table(path, "roles", content.get("roles", {})),
+        peers=_parse_peers(path, content.get("peers", {})),
+        witnesses=_parse_witnesses(path, content.get("witnesses", {})),
+        hosted_departments=_parse_string_table(
+            path, "hosted_departments", content.get("hosted_departments", {})
+        ),
+        consoles=_parse_consoles(path, content.get("consoles", {})),
+        roles=_parse_string_table(path, "roles", content.get("roles", {})),
         sources=parse_value(f"{path}: sources", content.get("sources", {}), dict),
         file=path.absolute(),
     )
     if not config.node.department:
         raise ConfigInvalid(f"{path}: node.department is missing")
     for name, address in (("rpc.listen", config.rpc.listen), ("http.listen", config.http.listen)):
-        check_address(f"{path}: {name}", address)
+        parse_address(f"{path}: {name}", address)
     if config.rpc.address:
-        check_address(f"{path}: rpc.address", config.rpc.address)
+        parse_address(f"{path}: rpc.address", config.rpc.address)
     if bool(config.http.tls_certificate) != bool(config.http.tls_key):
-        raise ConfigInvalid(f"{path}: http.tls_certificate and http.tls_key belong together")
+        raise ConfigInvalid(f"{path}: http.tls_certificate and http.tls_key must be set together")
     try:
-        trusted_networks(config.http.trusted_proxies)
+        parse_trusted_networks(config.http.trusted_proxies)
     except ValueError as error:
         raise ConfigInvalid(f"{path}: http.trusted_proxies: {error}") from None
     _check_console(path, config)
@@ -284,59 +316,62 @@ def load_config(path: Path) -> Config:
     return config
 
 
-def renewed(running: Config, wanted: Config) -> tuple[Config, list[str]]:
-    """Return a running node's configuration after its file has changed.
+def apply_reloadable(running: Config, loaded: Config) -> tuple[Config, list[str]]:
+    """Apply the reloadable settings of a changed file to the running configuration.
 
-    Addresses of peers, sources and settings of [http] count at once, except where it listens and
-    whether with TLS. Also returns the names of settings that count only from the next start.
+    `[peers]`, `[sources]` and `[http]` are reloadable, except for `http.listen` and switching TLS
+    on or off.
+
+    Returns:
+        The new configuration, and the names of changed settings that require a restart.
     """
-    http = replace(wanted.http, listen=running.http.listen)
+    http = replace(loaded.http, listen=running.http.listen)
     if bool(http.tls_certificate) != bool(running.http.tls_certificate):
         files = {name: getattr(running.http, name) for name in ("tls_certificate", "tls_key")}
         http = replace(http, **files)
-    config = replace(running, http=http, peers=wanted.peers, sources=wanted.sources)
-    late = [name for name in _TABLES if getattr(config, name) != getattr(wanted, name)]
-    for section, form in SECTIONS.items():
-        now, then = getattr(config, section), getattr(wanted, section)
-        late += [
+    config = replace(running, http=http, peers=loaded.peers, sources=loaded.sources)
+    needs_restart = [name for name in _TABLES if getattr(config, name) != getattr(loaded, name)]
+    for section, schema in SECTIONS.items():
+        current, requested = getattr(config, section), getattr(loaded, section)
+        needs_restart += [
             f"{section}.{entry.name}"
-            for entry in fields(form)
-            if getattr(now, entry.name) != getattr(then, entry.name)
+            for entry in fields(schema)
+            if getattr(current, entry.name) != getattr(requested, entry.name)
         ]
-    return config, late
+    return config, needs_restart
 
 
-HEARTBEATS = 3
-"""Heartbeats to each voter within an election timeout. TCP repeats lost ones."""
+HEARTBEATS_PER_ELECTION_TIMEOUT = 3
+"""Heartbeats sent to each voter per election timeout. TCP retransmits lost ones."""
 
 
 def replica_settings(config: Config) -> ReplicaSettings:
-    """Return the replica's part of a configuration."""
+    """Extract the replica's settings from a configuration."""
     limits, rpc = config.limits, config.rpc
     return ReplicaSettings(
         consensus=Settings(
             election_ticks=Tick(rpc.election_ticks),
-            heartbeat_ticks=Tick(max(1, rpc.election_ticks // HEARTBEATS)),
+            heartbeat_ticks=Tick(max(1, rpc.election_ticks // HEARTBEATS_PER_ELECTION_TIMEOUT)),
         ),
         block_records_max=limits.block_records_max,
-        log_entries_kept=limits.log_entries_kept,
-        intake=IntakeLimits(
-            waiting=QueueLimits(limits.waiting_records_max, limits.waiting_bytes_max, 20),
+        log_entries_retained=limits.log_entries_retained,
+        mempool=MempoolLimits(
+            pending=QueueLimits(limits.pending_records_max, limits.pending_bytes_max, 20),
             queue=QueueLimits(limits.queue_records_max, limits.queue_bytes_max, 20),
         ),
     )
 
 
-def trusted_networks(setting: str) -> list[ipaddress.IPv4Network | ipaddress.IPv6Network]:
-    """Parse `http.trusted_proxies`. Raises ValueError if an entry is no IP address or network."""
+def parse_trusted_networks(setting: str) -> list[ipaddress.IPv4Network | ipaddress.IPv6Network]:
+    """Parse `http.trusted_proxies`. Raises ValueError for an invalid IP address or network."""
     return [ipaddress.ip_network(entry.strip()) for entry in setting.split(",") if entry.strip()]
 
 
-def check_address(what: str, address: str) -> tuple[str, int]:
-    """Split "host:port" into host and port. Raises ConfigInvalid."""
+def parse_address(setting: str, address: str) -> tuple[str, int]:
+    """Split "host:port". Raises ConfigInvalid with a message that starts with `setting`."""
     host, _, port = address.rpartition(":")
     if not host or not _PORT.fullmatch(port) or not int(port) < 65536:
-        raise ConfigInvalid(f"{what} = {address!r} is not host:port")
+        raise ConfigInvalid(f"{setting} = {address!r} is not host:port")
     return host.strip("[]"), int(port)
 
 
@@ -373,129 +408,145 @@ def parse_table(name: str, value: object, schema: type[T]) -> T:
     """
     declared = {entry.name: entry for entry in fields(schema)}  # type: ignore[arg-type]
     settings = {}
-    for key, given in parse_value(name, value, dict).items():
+    for key, raw_value in parse_value(name, value, dict).items():
         if key not in declared:
             suggestion = did_you_mean(key, list(declared))
             raise ConfigInvalid(f"{name}.{key} is an unknown setting{suggestion}")
-        settings[key] = parse_value(f"{name}.{key}", given, declared[key].type)
+        settings[key] = parse_value(f"{name}.{key}", raw_value, declared[key].type)
     for key, entry in declared.items():
         if key not in settings and entry.default is MISSING:
             raise ConfigInvalid(f"{name}.{key} is missing")
     return schema(**settings)
 
 
-def _string_table(path: Path, name: str, value: object) -> dict[str, str]:
+def _parse_string_table(path: Path, name: str, value: object) -> dict[str, str]:
     table = parse_value(f"{path}: {name}", value, dict)
-    return {key: parse_value(f"{path}: {name}.{key}", each, str) for key, each in table.items()}
+    return {key: parse_value(f"{path}: {name}.{key}", item, str) for key, item in table.items()}
 
 
-def _peers(path: Path, value: object) -> dict[str, str]:
-    """Return the addresses that replace those of genesis, by node id."""
-    peers = _string_table(path, "peers", value)
+def _parse_peers(path: Path, value: object) -> dict[str, str]:
+    """Parse `[peers]`: addresses that override those in the genesis, by node id."""
+    peers = _parse_string_table(path, "peers", value)
     for node_id, address in peers.items():
         if len(node_id) != 64:
-            text = f"{path}: peers.{node_id} is not a node id of 64 digits with host:port"
-            raise ConfigInvalid(text)
-        check_address(f"{path}: peers.{node_id[:16]}…", address)
+            message = f"{path}: peers.{node_id} is not a node id of 64 hexadecimal digits"
+            raise ConfigInvalid(message)
+        parse_address(f"{path}: peers.{node_id[:16]}…", address)
     return peers
 
 
-def _consoles(path: Path, value: object) -> dict[str, str]:
-    consoles = _string_table(path, "consoles", value)
-    for name, address in consoles.items():
-        if not address.startswith(("https://", "http://")):
-            raise ConfigInvalid(f"{path}: consoles.{name} = {address!r} is no URL")
-    return {name: address.rstrip("/") for name, address in consoles.items()}
+def _parse_consoles(path: Path, value: object) -> dict[str, str]:
+    consoles = _parse_string_table(path, "consoles", value)
+    for name, url in consoles.items():
+        if not url.startswith(("https://", "http://")):
+            raise ConfigInvalid(f"{path}: consoles.{name} = {url!r} is not a URL")
+    return {name: url.rstrip("/") for name, url in consoles.items()}
 
 
 def _check_console(path: Path, config: Config) -> None:
     console = config.console
-    if console.issuer and not (console.client_id and console.address):
-        raise ConfigInvalid(f"{path}: console.issuer needs console.client_id and console.address")
+    if console.issuer and not (console.client_id and console.public_url):
+        raise ConfigInvalid(
+            f"{path}: console.issuer requires console.client_id and console.public_url"
+        )
     for group, role in config.roles.items():
-        if role not in READERS:
-            more = did_you_mean(role, READERS)
-            raise ConfigInvalid(f"{path}: roles.{group} = {role!r} is no role{more}")
+        if role not in READER_ROLES:
+            suggestion = did_you_mean(role, READER_ROLES)
+            raise ConfigInvalid(f"{path}: roles.{group} = {role!r} is not a valid role{suggestion}")
     try:
-        if console.time_zone:  # a small system may know none
+        if console.time_zone:  # a minimal system may have no time zone database
             ZoneInfo(console.time_zone)
     except (OSError, ValueError, KeyError):
         raise ConfigInvalid(
-            f"{path}: console.time_zone = {console.time_zone!r} is not known here, as Asia/Shanghai"
+            f"{path}: console.time_zone = {console.time_zone!r} is not a time zone known to this "
+            "system, such as Asia/Shanghai"
         ) from None
 
 
 _MAIL_ADDRESS = re.compile(r"[^\s@,;<>\"]+@[^\s@,;<>\"]+")
 
 
-def mail_addresses(value: str) -> tuple[str, ...]:
-    """Return the addresses in a setting of [mail]."""
+def split_email_addresses(value: str) -> tuple[str, ...]:
+    """Split a comma-separated list of email addresses."""
     return tuple(filter(None, map(str.strip, value.split(","))))
 
 
 def _check_mail(path: Path, config: Config) -> None:
     mail = config.mail
-    check_address(f"{path}: mail.server", mail.server)
+    parse_address(f"{path}: mail.server", mail.server)
     for name in ("sender", "stewards", "delegates"):
-        for address in mail_addresses(getattr(mail, name)):
+        for address in split_email_addresses(getattr(mail, name)):
             if not (address.isascii() and _MAIL_ADDRESS.fullmatch(address)):
-                raise ConfigInvalid(f"{path}: mail.{name}: {address!r} is no mail address")
-    if len(mail_addresses(mail.sender)) != 1 or not (mail.stewards or mail.delegates):
+                raise ConfigInvalid(f"{path}: mail.{name}: {address!r} is not an email address")
+    if len(split_email_addresses(mail.sender)) != 1 or not (mail.stewards or mail.delegates):
         raise ConfigInvalid(
-            f"{path}: mail.server needs one mail.sender, and mail.stewards or mail.delegates"
+            f"{path}: mail.server requires one mail.sender, and mail.stewards or mail.delegates"
         )
     if bool(mail.user) != bool(mail.password_file):
-        raise ConfigInvalid(f"{path}: mail.user and mail.password_file belong together")
+        raise ConfigInvalid(f"{path}: mail.user and mail.password_file must be set together")
     if mail.user and mail.security == "none":
+        raise ConfigInvalid(f"{path}: mail.security = 'none' would send the password unencrypted")
+    if not (config.console.enabled and config.console.public_url):
         raise ConfigInvalid(
-            f"{path}: mail.security = 'none' would show the password to others on the way"
-        )
-    if not (config.console.enabled and config.console.address):
-        raise ConfigInvalid(
-            f"{path}: mail.server needs console.address, because mails link to the pages"
+            f"{path}: mail.server requires console.public_url, because emails link to the console"
         )
 
 
-def load_guest(host: Config, department: str) -> Config:
-    """Load the configuration of a hosted department. Raises ConfigInvalid or Unavailable.
+def load_hosted_config(host: Config, department: str) -> Config:
+    """Load the configuration of a department that `host` hosts.
 
-    Its sections [node], [sources] and [mail], `console.address` and `limits.spool_bytes_max` count.
-    The others are the host's.
+    Only its `[node]`, `[sources]` and `[mail]` sections, `console.public_url` and
+    `limits.spool_bytes_max` take effect. All other settings come from the host.
+
+    Raises:
+        ConfigInvalid: The department is not hosted here, or its file is missing or invalid.
+        Unavailable: Its directory cannot be accessed.
     """
-    if department not in host.guests:
-        more = did_you_mean(department, list(host.guests)) if host.guests else ""
-        raise ConfigInvalid(f"{host.file}: [guests] does not name {department}{more}")
-    path = host.base / host.guests[department] / "node.toml"
+    if department not in host.hosted_departments:
+        suggestion = (
+            did_you_mean(department, list(host.hosted_departments))
+            if host.hosted_departments
+            else ""
+        )
+        raise ConfigInvalid(
+            f"{host.file}: [hosted_departments] does not list {department}{suggestion}"
+        )
+    path = host.base / host.hosted_departments[department] / "node.toml"
     try:
         path.stat()
     except FileNotFoundError:
         raise ConfigInvalid(
-            f"{host.file}: guests.{department}: {path} is not there",
-            remedy="If the folder has moved, correct it there. If it is lost, restore it from its "
-            "own backup: `concordat-node restore`.",
+            f"{host.file}: hosted_departments.{department}: {path} does not exist",
+            remedy=(
+                "If the directory has moved, correct this setting. If it is lost, restore it "
+                "from its own backup with `concordat-node restore`."
+            ),
         ) from None
     except OSError as error:
         raise unavailable(error, path) from None
     config = load_config(path)
     if config.node.department != department:
         raise ConfigInvalid(
-            f"{config.file} is of {config.node.department}, not of {department}",
-            remedy=f"Correct [guests] in {host.file}: each department has a folder of its own.",
+            f"{config.file} belongs to {config.node.department}, not to {department}",
+            remedy=(
+                f"Correct [hosted_departments] in {host.file}: each department needs its own "
+                "directory."
+            ),
         )
     return config
 
 
-def _witnesses(path: Path, value: object) -> dict[str, tuple[VerifierKey, ...]]:
+def _parse_witnesses(path: Path, value: object) -> dict[str, tuple[VerifierKey, ...]]:
     """Parse `[witnesses]`: space-separated verifier keys by URL. Raises ConfigInvalid."""
-    found: dict[str, tuple[VerifierKey, ...]] = {}
-    for name, text in _string_table(path, "witnesses", value).items():
+    witnesses: dict[str, tuple[VerifierKey, ...]] = {}
+    for url, text in _parse_string_table(path, "witnesses", value).items():
         try:
-            keys = tuple(parse_verifier_key(each) for each in text.split())
+            keys = tuple(parse_verifier_key(key) for key in text.split())
         except Malformed as error:
             raise ConfigInvalid(f"{path}: witnesses: {error}") from None
         if not keys or any(key.signature_type != COSIGNATURE_TYPE for key in keys):
-            raise ConfigInvalid(f"{path}: witnesses: {name} needs Ed25519 cosignature keys")
-        if not name.startswith(("https://", "http://")):
-            raise ConfigInvalid(f"{path}: witnesses: {name} is not a URL")
-        found[name.rstrip("/")] = keys
-    return found
+            raise ConfigInvalid(f"{path}: witnesses: {url} needs Ed25519 cosignature keys")
+        if not url.startswith(("https://", "http://")):
+            raise ConfigInvalid(f"{path}: witnesses: {url} is not a URL")
+        witnesses[url.rstrip("/")] = keys
+    return witnesses

@@ -1,6 +1,6 @@
-"""Errors in a node's surroundings, each with a remedy, and texts that a page can translate.
+"""Operational errors (configuration, keys, disks, ports), and translatable messages.
 
-The surroundings are configuration, keys, disks and ports.
+Every error has a `remedy` that tells the operator what to do.
 """
 
 import difflib
@@ -8,157 +8,163 @@ import errno
 from collections.abc import Sequence
 from typing import Any
 
-from node.replica.errors import ADMISSION, NodeError
+from node.replica.errors import ADMISSION_REMEDY, NodeError
 
 
 class StoreMissing(NodeError):
-    """A store that is not where this node has written one. The node's key is still good."""
+    """The node's store is not at the configured path. The node's key is still usable."""
 
     remedy = (
-        "Is its disk mounted, and node.data right? Correct that and start the node again. Only if "
-        "the ledger's folder is lost for good: `concordat-node replace-identity --force` makes a "
-        f"new node. {ADMISSION}"
+        "Check that the disk is mounted and node.data is correct, then restart the node. Only if "
+        "the data directory is permanently lost, create a new node with `concordat-node "
+        f"replace-identity --force`. {ADMISSION_REMEDY}"
     )
 
 
-class StillGood(NodeError):
-    """A request to replace a node's identity although nothing says that it must be replaced."""
+class IdentityStillUsable(NodeError):
+    """The operator asked to replace a node identity that does not need replacing."""
 
     remedy = (
-        "Start the node again. A new TLS certificate for apps needs none of this: put its files in "
-        "place. To give this identity up nevertheless, add --force: the consortium then has to "
-        "admit a new node."
+        "Restart the node. To renew the HTTP TLS certificate, just replace its files. To discard "
+        "this identity anyway, add --force; the consortium then has to admit a new node."
     )
 
 
 class StoreBehind(NodeError):
-    """A store that is older than the promises that this node has made to others."""
+    """The store was rolled back: it is older than votes or signatures that the node has sent."""
 
     remedy = (
-        "Was a backup restored? This node must not vote or sign again under its key: "
-        f"`concordat-node replace-identity` makes a new node. {ADMISSION}"
+        "The store may have been restored from a backup. This node must not vote or sign with "
+        "its key again. Create a new node with `concordat-node replace-identity`. "
+        f"{ADMISSION_REMEDY}"
     )
 
 
 class StoreInUse(NodeError):
-    """A data directory that another process has open."""
+    """Another process has locked the data directory."""
 
-    remedy = "If this node runs, stop it first. Two nodes need two data directories."
+    remedy = "If this node is running, stop it first. Each node needs its own data directory."
 
 
 class Unavailable(NodeError):
-    """A missing or broken thing outside the node: a disk, a port, a file."""
+    """An external resource, such as a disk, port or file, is missing or has failed."""
 
 
 class StatsNotReady(NodeError):
-    """A question about who reads data, before the node has counted that."""
+    """Usage statistics were requested before the node finished computing them."""
 
-    remedy = "Try again in a minute. If it stays so, see the node's log."
+    remedy = "Try again in a minute. If the problem persists, check the node's log."
 
 
-class InternalFault(NodeError):
-    """An unexpected fault in the middle of a turn; lack of memory is one.
+class InternalError(NodeError):
+    """An unexpected error, such as running out of memory, interrupted a replica iteration.
 
-    The node's memory may hold half a turn, so the node ends. The store has only whole turns.
+    The in-memory state may be inconsistent, so the node exits. The store contains only complete
+    iterations.
     """
 
     remedy = (
-        "Start it again. If it stops again, report it with the node's log, and see whether the "
-        "machine has enough memory."
+        "Restart the node. If it stops again, check that the machine has enough memory, and "
+        "report the problem with the node's log."
     )
 
 
 class ConfigInvalid(NodeError):
-    """A configuration that cannot be used."""
+    """The configuration is invalid."""
 
-    remedy = "Correct the file named here; `concordat-node doctor` looks at all of it."
+    remedy = "Correct the file. `concordat-node doctor` checks the whole configuration."
 
 
 class IdentityInvalid(NodeError):
-    """Keys that cannot be used, or that would overwrite others."""
+    """The node's keys are unusable, or creating them would overwrite existing files."""
 
 
 class KeysLost(IdentityInvalid):
-    """Keys that are missing or damaged. Nobody can make the same ones again."""
+    """The node's keys are missing or corrupt, and cannot be regenerated."""
 
     remedy = (
-        "Is node.keys right, and its disk mounted? Correct that first. Only if the keys are lost "
-        "for good: `concordat-node restore-vault FILE` takes the vault's secret from a backup. "
-        f"After that, `concordat-node replace-identity --force` makes a new node. {ADMISSION}"
+        "First check that node.keys is correct and its disk is mounted. Only if the keys are "
+        "permanently lost, restore the vault's secret from a backup with `concordat-node "
+        "restore-vault FILE`, then create a new node with `concordat-node replace-identity "
+        f"--force`. {ADMISSION_REMEDY}"
     )
 
 
-class BackupRefused(NodeError):
-    """A backup that cannot be used. fault: what is wrong with it."""
+class BackupInvalid(NodeError):
+    """A backup cannot be used. Subclasses describe why in `problem`."""
 
-    fault = "cannot be used"
+    problem = "cannot be used"
 
     def __init__(self, detail: str) -> None:
-        super().__init__(f"the backup {self.fault}: {detail}")
+        super().__init__(f"the backup {self.problem}: {detail}")
 
 
-class BackupTruncated(BackupRefused):
-    """A backup whose end is missing."""
+class BackupTruncated(BackupInvalid):
+    """The end of the backup file is missing."""
 
-    fault = "is cut off"
-    remedy = "Copy the file again from where it was made, or take an older backup."
-
-
-class BackupDamaged(BackupRefused):
-    """A backup that is damaged, or a file that is not a backup."""
-
-    fault = "is damaged"
-    remedy = "Is it the right file? Copy it again from where it was made, or take an older backup."
+    problem = "is truncated"
+    remedy = "Copy the file again from its original location, or use an older backup."
 
 
-class BackupNewer(BackupRefused):
-    """A backup of a later version of Concordat."""
+class BackupDamaged(BackupInvalid):
+    """The backup is damaged, or the file is not a backup."""
 
-    fault = "is of a newer version"
-    remedy = "Install the version of Concordat that made the backup, or a later one."
-
-
-class WrongBackupKey(BackupRefused):
-    """A backup that another key opens."""
-
-    fault = "is for another key"
+    problem = "is damaged"
     remedy = (
-        "Is it this department's backup? Then take the paper with the recovery key that the node "
-        "had when it made this backup."
+        "Check that this is the right file. Copy it again from its original location, or use an "
+        "older backup."
+    )
+
+
+class BackupNewer(BackupInvalid):
+    """The backup was created by a newer version of Concordat."""
+
+    problem = "is from a newer version"
+    remedy = "Install the version of Concordat that created the backup, or a later one."
+
+
+class WrongBackupKey(BackupInvalid):
+    """The backup is encrypted for a different key."""
+
+    problem = "is encrypted for another key"
+    remedy = (
+        "Check that this is your department's backup, and use the recovery key that was current "
+        "when it was created."
     )
 
 
 def did_you_mean(name: str, known: Sequence[str]) -> str:
-    """Return the end of a sentence: the known name most like a mistyped one, or else all."""
-    near = difflib.get_close_matches(name, known, n=1, cutoff=0.5)
-    return f"; did you mean {near[0]}?" if near else f"; known are: {', '.join(known)}"
+    """Return an error message suffix that suggests the closest valid name, or lists them all."""
+    matches = difflib.get_close_matches(name, known, n=1, cutoff=0.5)
+    return f"; did you mean {matches[0]}?" if matches else f"; valid names are: {', '.join(known)}"
 
 
-def cannot_listen(whom: str, setting: str, address: str, error: OSError) -> Unavailable:
-    """Return the error for an address at which the node cannot listen.
+def listen_error(clients: str, setting: str, address: str, error: OSError) -> Unavailable:
+    """Convert a failure to bind a socket into an error with a remedy.
 
-    whom: the expected clients. setting: the address's name.
+    Args:
+        clients: Who connects to this address, such as "peers".
+        setting: Name of the setting that contains the address.
     """
     remedies = {
-        errno.EADDRINUSE: "Does this node run already? If another program listens there, end it, "
-        f"or change {setting}.",
+        errno.EADDRINUSE: (
+            "Check whether this node is already running. If another process uses the port, stop "
+            f"it or change {setting}."
+        ),
         errno.EADDRNOTAVAIL: f"This machine has no such address: correct {setting}.",
         errno.EACCES: f"Only root may listen on a port below 1024: change {setting}.",
     }
-    remedy = remedies.get(error.errno or 0, f"Is {setting} right?")
-    return Unavailable(f"cannot listen for {whom} on {address}: {error.strerror}", remedy=remedy)
-
-
-# Texts for people.
+    remedy = remedies.get(error.errno or 0, f"Check {setting}.")
+    return Unavailable(f"cannot listen for {clients} on {address}: {error.strerror}", remedy=remedy)
 
 
 class LocalizedText(str):
-    """An English text that remembers its pattern and the values in it.
+    """An English string that retains its format pattern and values for later translation.
 
-        Text("the last one was made on %(day)s", day="2027-01-31")
+        LocalizedText("the last backup was created on %(day)s", day="2027-01-31")
 
-    It is an ordinary string for everybody else. `node.console.i18n` collects the patterns, and
-    translates them with their values. A value can be a Text itself.
+    `node.console.i18n` extracts the patterns and translates them. To all other code this is an
+    ordinary string. A value may itself be a `LocalizedText`.
     """
 
     __slots__ = ("pattern", "values")
@@ -167,18 +173,18 @@ class LocalizedText(str):
     values: dict[str, Any]
 
     def __new__(cls, pattern: str, **values: Any) -> "LocalizedText":
-        """Put the values in place of each `%(name)s`. Without values, `%` is an ordinary sign."""
-        made = super().__new__(cls, pattern % values if values else pattern)
-        made.pattern, made.values = pattern, values
-        return made
+        """Substitute `values` for the `%(name)s` placeholders. Without values, `%` is literal."""
+        text = super().__new__(cls, pattern % values if values else pattern)
+        text.pattern, text.values = pattern, values
+        return text
 
     def __deepcopy__(self, _: object) -> "LocalizedText":
-        return self  # like every string
+        return self  # immutable, like any string
 
 
-def joined(texts: Sequence[str]) -> str:
-    """Join texts with commas."""
-    made = texts[0] if texts else ""
+def join_localized(texts: Sequence[str]) -> str:
+    """Join strings with commas, keeping them translatable."""
+    result = texts[0] if texts else ""
     for text in texts[1:]:
-        made = LocalizedText("%(first)s, %(then)s", first=made, then=text)
-    return made
+        result = LocalizedText("%(first)s, %(then)s", first=result, then=text)
+    return result

@@ -8,5 +8,5 @@ Role = Literal["app", "steward", "delegate", "auditor", "operator", "portal"]
 ROLES: tuple[str, ...] = get_args(Role)
 
 
-READERS = tuple(role for role in ROLES if role != "portal")
+READER_ROLES = tuple(role for role in ROLES if role != "portal")
 """The roles that may read the ledger."""

@@ -136,11 +136,11 @@ def test_the_costs_of_more_signatures_are_those_of_the_rule() -> None:
     expected = []
     for voters in range(3, 8):
         for lying in (0, 1):
-            needed = signatures_needed(voters, lying_voters=lying)
+            needed = signatures_needed(voters, byzantine_voters=lying)
             may_lie = max(
                 more
                 for more in range(voters)
-                if signatures_needed(voters, lying_voters=more) <= needed
+                if signatures_needed(voters, byzantine_voters=more) <= needed
             )
             expected.append((voters, lying, needed, voters - needed, may_lie))
     assert rows == expected

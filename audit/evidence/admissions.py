@@ -1,21 +1,21 @@
-"""Proofs of which department answers for a node that joined after genesis.
+"""Proofs of which department is responsible for a node that joined after genesis.
 
-Genesis names the first nodes. Later ones are enrolled by ballots. A majority of voters cannot prove
-anything against a department, because that majority may lie. The department's own records can: it
-signs, with a record key from genesis, a proposal to enrol the node under its own name, or a ballot
-that approves such a proposal. So one or two records are a proof.
+The genesis lists the initial nodes; later ones are enrolled by a governance vote. A certificate
+cannot attribute such a node to a department, because a majority of the voters may be Byzantine. The
+department's own records can: with a record key from the genesis, it signs either a proposal to
+enrol the node under its name or a ballot that approves one. So the proof is one or two records.
 
-A department that joined later has no key in genesis. The founders that admitted it vouch for the
-nodes that it came with. The proof is the proposal to admit it, and ballots of more than half of the
-departments in genesis, each signed with a key of genesis. It identifies the maker of the enrolment
-with that fingerprint. Only the founders say that this is the department of that name, and the
-output states that.
+A department that joined later has no key in the genesis, so the founders that admitted it vouch for
+its initial nodes. The proof is then the admission proposal plus the ballots of more than half of
+the founders, each signed with a key from the genesis. This identifies the creator of the enrolment
+with a given fingerprint. That this is the named department rests on the founders alone, and the
+output says so.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from audit.evidence.forks import Readable, leaves
-from audit.evidence.statements import Signatory, signatories_of
+from audit.evidence.forks import KeyValueReader, iter_contiguous_leaves
+from audit.evidence.statements import Signatory, genesis_signatories
 from contracts.consortium import DEPARTMENTS_MAX
 from contracts.governance import Ballot, Propose
 from contracts.membership import AdmitDepartment, AdmitNode, ReplaceNode
@@ -26,100 +26,111 @@ from ledger.records import Record, parse_leaf
 from ledger.signatures import verify
 from ledger.types import NodeId
 
-WORDS_MAX = 1 + DEPARTMENTS_MAX
-"""Limit of the records in one admission."""
+ADMISSION_RECORDS_MAX = 1 + DEPARTMENTS_MAX
+"""Maximum number of records in one admission proof."""
 
 _KINDS = ("consortium.propose", "consortium.ballot")
 
 
-def signatories_in(genesis: GenesisFile, stores: Iterable[Readable]) -> dict[NodeId, Signatory]:
-    """Return the nodes of genesis, and those that records of these ledgers admit.
+def collect_signatories(
+    genesis: GenesisFile, stores: Iterable[KeyValueReader]
+) -> dict[NodeId, Signatory]:
+    """Return the nodes of the genesis, and those whose admission these ledgers prove.
 
     Reads every leaf of each store once.
     """
-    found = signatories_of(genesis.genesis)
+    signatories = genesis_signatories(genesis.genesis)
     for store in stores:
         proposals: dict[bytes, bytes] = {}
         ballots: dict[bytes, dict[str, bytes]] = {}
-        for leaf in leaves(store):
+        for leaf in iter_contiguous_leaves(store):
             if not any(kind.encode() in leaf for kind in _KINDS):
                 continue
             try:
                 record = parse_leaf(leaf)
                 if record.header.kind == "consortium.propose":
                     proposals[record.record_id] = leaf
-                    words: tuple[bytes, ...] = (leaf,)
+                    admission: tuple[bytes, ...] = (leaf,)
                 else:
-                    ballot = _ballot(record)
-                    first = proposals.get(ballot.proposal_id)
-                    if first is None or not ballot.approves:
+                    ballot = _parse_ballot(record)
+                    proposal_leaf = proposals.get(ballot.proposal_id)
+                    if proposal_leaf is None or not ballot.approves:
                         continue
-                    words = (first, leaf)
-                    if _is_new_department(parse_leaf(first)):
+                    admission = (proposal_leaf, leaf)
+                    if _is_new_department(parse_leaf(proposal_leaf)):
                         _check_author(record, record.header.department, genesis)
-                        cast = ballots.setdefault(ballot.proposal_id, {})
-                        cast.setdefault(record.header.department, leaf)
-                        words = (first, *cast.values())
-                for node_id, signatory in admitted(words, genesis).items():
-                    found.setdefault(node_id, signatory)
+                        approvals = ballots.setdefault(ballot.proposal_id, {})
+                        approvals.setdefault(record.header.department, leaf)
+                        admission = (proposal_leaf, *approvals.values())
+                for node_id, signatory in verify_admission(admission, genesis).items():
+                    signatories.setdefault(node_id, signatory)
             except LedgerError:
                 continue
-    return found
+    return signatories
 
 
-def admitted(words: Sequence[bytes], genesis: GenesisFile) -> Mapping[NodeId, Signatory]:
-    """Return the nodes for which these records prove a department's or its founders' word.
+def verify_admission(
+    admission: Sequence[bytes], genesis: GenesisFile
+) -> Mapping[NodeId, Signatory]:
+    """Verify an admission proof, and return the nodes that it attributes to a department.
 
-    words: the leaf of the proposal; then the leaf of the department's ballot if another department
-    made the proposal; for a new department the leaves of founders' ballots, each once. Raises a
-    LedgerError if they are anything else.
+    Args:
+        admission: The leaf of the proposal, followed by the department's own ballot if another
+            department proposed it, or by one ballot per founder if the department is new.
+
+    Raises:
+        LedgerError: The leaves are not a valid admission proof.
     """
-    if not 1 <= len(words) <= WORDS_MAX:
-        raise Malformed("admission", f"it is 1 to {WORDS_MAX} records")
-    records = [parse_leaf(leaf) for leaf in words]
-    file = _enrolled(records[0])
-    for each in records[1:]:
-        ballot = _ballot(each)
+    if not 1 <= len(admission) <= ADMISSION_RECORDS_MAX:
+        raise Malformed("admission", f"it must have 1 to {ADMISSION_RECORDS_MAX} records")
+    records = [parse_leaf(leaf) for leaf in admission]
+    file = _parse_enrolment(records[0])
+    for record in records[1:]:
+        ballot = _parse_ballot(record)
         if ballot.proposal_id != records[0].record_id or not ballot.approves:
             raise Malformed("admission", "a ballot does not approve the proposal")
     enrolled = file.enrolment.department
     name = enrolled.department
-    vouched: tuple[str, ...] = ()
+    vouched_by: tuple[str, ...] = ()
     if _is_new_department(records[0]):
-        vouched = _founders(records, genesis)
+        vouched_by = _verify_founders(records, genesis)
     elif len(records) > 2:
-        raise Malformed("admission", "a department's own word is one record, or two")
+        raise Malformed(
+            "admission", "a department's admission of its own node has at most two records"
+        )
     else:
         _check_author(records[-1], name, genesis)
     return {
         node.node_id: Signatory(
             name,
             node.proposal_key,
-            tuple(words),
-            vouched,
-            file.fingerprint if vouched else "",
+            tuple(admission),
+            vouched_by,
+            file.fingerprint if vouched_by else "",
         )
         for node in enrolled.nodes
     }
 
 
-def _founders(records: Sequence[Record], genesis: GenesisFile) -> tuple[str, ...]:
-    """Return the founders that admitted a department. Raises Malformed if they are too few."""
+def _verify_founders(records: Sequence[Record], genesis: GenesisFile) -> tuple[str, ...]:
+    """Return the founders that admitted a department. Raises Malformed if they are no majority."""
     founders = {entry.department for entry in genesis.genesis.departments}
-    if _enrolled(records[0]).enrolment.department.department in founders:
-        raise Malformed("admission", "genesis names the department already")
-    voices = [each.header.department for each in records[1:]]
-    if len(set(voices)) != len(voices) or not founders.issuperset(voices):
-        raise Malformed("admission", "its ballots are not founders', each once")
-    for each in records[1:]:
-        _check_author(each, each.header.department, genesis)
+    if _parse_enrolment(records[0]).enrolment.department.department in founders:
+        raise Malformed("admission", "the department is already in the genesis")
+    approvers = [record.header.department for record in records[1:]]
+    if len(set(approvers)) != len(approvers) or not founders.issuperset(approvers):
+        raise Malformed("admission", "its ballots are not from distinct founders")
+    for record in records[1:]:
+        _check_author(record, record.header.department, genesis)
     proposer = records[0].header.department
-    if proposer in founders and proposer not in voices:
+    if proposer in founders and proposer not in approvers:
         _check_author(records[0], proposer, genesis)
-        voices.append(proposer)
-    if 2 * len(voices) <= len(founders):
-        raise Malformed("admission", f"{len(voices)} of {len(founders)} founders vouch for it")
-    return tuple(sorted(voices))
+        approvers.append(proposer)
+    if 2 * len(approvers) <= len(founders):
+        raise Malformed(
+            "admission", f"only {len(approvers)} of {len(founders)} founders vouch for it"
+        )
+    return tuple(sorted(approvers))
 
 
 def _is_new_department(proposal: Record) -> bool:
@@ -129,31 +140,31 @@ def _is_new_department(proposal: Record) -> bool:
     return isinstance(body.action, AdmitDepartment)
 
 
-def _enrolled(record: Record) -> EnrolmentFile:
-    """Return a proposal's enrolment. Raises a LedgerError unless all its keys signed it."""
+def _parse_enrolment(record: Record) -> EnrolmentFile:
+    """Return a proposal's enrolment. Raises a LedgerError unless all of its keys signed it."""
     if record.header.kind != "consortium.propose":
-        raise Malformed("admission", f"it is a {record.header.kind}")
+        raise Malformed("admission", f"expected a proposal, found {record.header.kind}")
     body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
     assert isinstance(body, Propose)
     if not isinstance(body.action, AdmitDepartment | AdmitNode | ReplaceNode):
-        raise Malformed("admission", "it proposes no node")
+        raise Malformed("admission", "the proposal does not add a node")
     file = open_enrolment(body.action.enrolment)
     file.check()
     if file.enrolment.ledger_id != record.header.ledger_id:
-        raise Malformed("admission", "the enrolment is for another ledger")
+        raise Malformed("admission", "the enrolment is for a different ledger")
     return file
 
 
-def _ballot(record: Record) -> Ballot:
+def _parse_ballot(record: Record) -> Ballot:
     if record.header.kind != "consortium.ballot":
-        raise Malformed("admission", f"it is a {record.header.kind}")
+        raise Malformed("admission", f"expected a ballot, found {record.header.kind}")
     body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
     assert isinstance(body, Ballot)
     return body
 
 
 def _check_author(record: Record, name: str, genesis: GenesisFile) -> None:
-    """Raise BadSignature unless the department signed the record with a key of genesis."""
+    """Raise BadSignature unless the department signed the record with a key from the genesis."""
     header = record.header
     keys = {
         entry.key
@@ -167,4 +178,4 @@ def _check_author(record: Record, name: str, genesis: GenesisFile) -> None:
         or header.key not in keys
         or not verify(header.key, record.statement(), record.signature)
     ):
-        raise BadSignature("admission", f"{name} did not sign it with a key of genesis")
+        raise BadSignature("admission", f"{name} did not sign it with a key from the genesis")

@@ -1,16 +1,16 @@
-"""Search for nodes that signed two statements of which no honest node signs both. Pure.
+"""Detection of equivocation: a node signing two statements that conflict. Performs no I/O.
 
-Two checkpoints contradict each other if no single ledger can have both
-(`ledger.checkpoints.contradict`). Either their sizes or heights are equal and their contents
-differ, or a consistency path in the larger tree leads to another root at the smaller size. Any
-ledger whose root is the larger one's can make that path. If no ledger has it, nothing is proved.
+Two checkpoints conflict if no single ledger can contain both (`ledger.checkpoints.contradict`).
+Either their sizes or heights are equal and their contents differ, or a consistency path in the
+larger tree yields a different root at the smaller size. That path can be built from any ledger that
+has the larger root; without such a ledger, nothing can be proved.
 
-Two proposals of one leader in one term contradict each other if they are for the same index, or if
-one is for the index after the other and does not build on it. A leader never replaces an entry in
-its own term (Raft §5.3, leader append-only), and term and vote are durable before it signs.
+Two proposals by one leader in one term conflict if they differ at the same index, or if one
+directly follows the other but does not extend it. A leader never overwrites an entry in its own
+term (Raft §5.3, Leader Append-Only), and its term and vote are durable before it signs.
 
-A node is accused only if both signatures are valid. Crashes, restarts and lost messages make no
-honest node sign such a pair, so they accuse nobody (scenario A3).
+A node is accused only if both signatures are valid. Crashes, restarts and lost messages never make
+an honest node sign such a pair, so they cause no false accusations (scenario A3).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -18,18 +18,18 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import TypeVar
 
-from audit.evidence.forks import Readable, full_path, roots_at
+from audit.evidence.forks import KeyValueReader, build_consistency_path, compute_roots
 from audit.evidence.statements import (
-    Check,
     CheckpointSignature,
-    Path,
+    ConsistencyPath,
     ProposalSignature,
     Signatories,
     Signatory,
+    SignatureVerifier,
     Statements,
-    statements_of,
+    collect_statements,
 )
-from ledger.checkpoints import contradict
+from ledger.checkpoints import are_conflicting
 from ledger.signatures import verify
 from ledger.types import NodeId
 
@@ -37,10 +37,11 @@ Signed = TypeVar("Signed", CheckpointSignature, ProposalSignature)
 
 
 @dataclass(frozen=True, slots=True)
-class TwoCheckpoints:
-    """Two checkpoints of one node.
+class CheckpointPair:
+    """Two checkpoints signed by one node.
 
-    path: in full from the smaller into the larger tree, or empty.
+    Attributes:
+        path: The full consistency path from the smaller tree to the larger one, or empty.
     """
 
     one: CheckpointSignature
@@ -52,15 +53,15 @@ class TwoCheckpoints:
         """The node that signed them."""
         return self.one.node_id
 
-    def contradict(self) -> bool:
-        """Return True if one node signed both and no honest node would."""
-        return self.one.node_id == self.other.node_id and contradict(
+    def is_conflicting(self) -> bool:
+        """Return True if both claim the same signer and conflict. Signatures are not verified."""
+        return self.one.node_id == self.other.node_id and are_conflicting(
             self.one.checkpoint, self.other.checkpoint, self.path
         )
 
 
 @dataclass(frozen=True, slots=True)
-class TwoProposals:
+class ProposalPair:
     """Two proposals that one leader signed in one term."""
 
     one: ProposalSignature
@@ -71,8 +72,8 @@ class TwoProposals:
         """The node that signed them."""
         return self.one.node_id
 
-    def contradict(self) -> bool:
-        """Return True if one node signed both and no honest node would."""
+    def is_conflicting(self) -> bool:
+        """Return True if both claim the same signer and conflict. Signatures are not verified."""
         one, other = self.one, self.other
         if one.node_id != other.node_id or one.ledger_id != other.ledger_id:
             return False
@@ -84,105 +85,125 @@ class TwoProposals:
         return second.index == first.index + 1 and second.previous_hash != first.entry_hash
 
 
-Contradiction = TwoCheckpoints | TwoProposals
+Equivocation = CheckpointPair | ProposalPair
 
 
-def holds(found: Contradiction, signatory: Signatory, check: Check = verify) -> bool:
-    """Return True if the statements contradict each other and both signatures are valid."""
+def is_proven(
+    equivocation: Equivocation, signatory: Signatory, check: SignatureVerifier = verify
+) -> bool:
+    """Return True if the statements conflict and both signatures are valid."""
     return (
-        found.contradict()
-        and found.one.holds(signatory, check)
-        and found.other.holds(signatory, check)
+        equivocation.is_conflicting()
+        and equivocation.one.is_valid(signatory, check)
+        and equivocation.other.is_valid(signatory, check)
     )
 
 
-def blame(
+def find_equivocations(
     signatories: Signatories,
     ledger_id: bytes,
-    stores: Sequence[Readable],
+    stores: Sequence[KeyValueReader],
     *,
-    more: Statements | None = None,
-    check: Check = verify,
-) -> tuple[Contradiction, ...]:
-    """Find at most one contradiction of each kind for each node, in the order of node ids.
+    extra: Statements | None = None,
+    check: SignatureVerifier = verify,
+) -> tuple[Equivocation, ...]:
+    """Find equivocations, at most one of each kind per node, ordered by node id.
 
-    stores: of any nodes, complete or not. more: statements from other places.
+    Args:
+        stores: The stores of any nodes. They need not be complete.
+        extra: Additional statements from other sources.
     """
-    found = statements_of(stores, ledger_id, signatories) + (more or Statements())
-    checkpoints = _by_node(found.checkpoints, signatories)
-    proposals = _by_node(found.proposals, signatories)
+    statements = collect_statements(stores, ledger_id, signatories) + (extra or Statements())
+    checkpoints = _group_by_node(statements.checkpoints, signatories)
+    proposals = _group_by_node(statements.proposals, signatories)
     sizes = [entry.checkpoint.tree_size for entries in checkpoints.values() for entry in entries]
-    roots = [roots_at(store, sizes) for store in stores] if sizes else []
+    roots = [compute_roots(store, sizes) for store in stores] if sizes else []
 
     def valid(statement: CheckpointSignature | ProposalSignature) -> bool:
-        return statement.holds(signatories[statement.node_id], check)
+        return statement.is_valid(signatories[statement.node_id], check)
 
-    accused: list[Contradiction] = []
+    accused: list[Equivocation] = []
     for node_id in sorted(checkpoints.keys() | proposals.keys()):
-        two = _two_checkpoints(checkpoints.get(node_id, []), stores, roots, found.paths, valid)
-        accused += [two] if two is not None else []
-        pair = _two_proposals(proposals.get(node_id, []), valid)
-        accused += [pair] if pair is not None else []
-    assert all(holds(each, signatories[each.node_id], check) for each in accused)
+        checkpoint_pair = _find_checkpoint_equivocation(
+            checkpoints.get(node_id, []), stores, roots, statements.paths, valid
+        )
+        accused += [checkpoint_pair] if checkpoint_pair is not None else []
+        proposal_pair = _find_proposal_equivocation(proposals.get(node_id, []), valid)
+        accused += [proposal_pair] if proposal_pair is not None else []
+    assert all(
+        is_proven(equivocation, signatories[equivocation.node_id], check)
+        for equivocation in accused
+    )
     return tuple(accused)
 
 
-def _by_node(entries: Iterable[Signed], signatories: Signatories) -> dict[NodeId, list[Signed]]:
-    """Group statements by node, each once and in order, without nodes of unknown departments."""
-    found: dict[NodeId, dict[Signed, None]] = {}
+def _group_by_node(
+    entries: Iterable[Signed], signatories: Signatories
+) -> dict[NodeId, list[Signed]]:
+    """Group statements by node, in order, dropping duplicates and unknown nodes."""
+    grouped: dict[NodeId, dict[Signed, None]] = {}
     for entry in entries:
         if entry.node_id in signatories:
-            found.setdefault(entry.node_id, {})[entry] = None
-    return {node_id: list(each) for node_id, each in found.items()}
+            grouped.setdefault(entry.node_id, {})[entry] = None
+    return {node_id: list(unique) for node_id, unique in grouped.items()}
 
 
-def _two_checkpoints(
+def _find_checkpoint_equivocation(
     entries: list[CheckpointSignature],
-    stores: Sequence[Readable],
+    stores: Sequence[KeyValueReader],
     roots: Sequence[dict[int, bytes]],
-    paths: Sequence[Path],
+    paths: Sequence[ConsistencyPath],
     valid: Callable[[CheckpointSignature], bool],
-) -> TwoCheckpoints | None:
-    """Find a contradiction among one node's checkpoints. Checks signatures only if there is one."""
-    if _search(entries, roots, paths) is None:
+) -> CheckpointPair | None:
+    """Find a conflict among one node's checkpoints, verifying signatures only if there is one."""
+    if _find_checkpoint_conflict(entries, roots, paths) is None:
         return None
-    found = _search([entry for entry in entries if valid(entry)], roots, paths)
-    if found is None:
+    conflict = _find_checkpoint_conflict([entry for entry in entries if valid(entry)], roots, paths)
+    if conflict is None:
         return None
-    one, other, where = found
-    if not isinstance(where, int):
-        return TwoCheckpoints(one, other, where)
-    path = full_path(
-        stores[where], old_size=one.checkpoint.tree_size, new_size=other.checkpoint.tree_size
+    one, other, path_or_store = conflict
+    if not isinstance(path_or_store, int):
+        return CheckpointPair(one, other, path_or_store)
+    path = build_consistency_path(
+        stores[path_or_store],
+        old_size=one.checkpoint.tree_size,
+        new_size=other.checkpoint.tree_size,
     )
-    return TwoCheckpoints(one, other, path)
+    return CheckpointPair(one, other, path)
 
 
-def _search(
-    entries: Iterable[CheckpointSignature], roots: Sequence[dict[int, bytes]], paths: Sequence[Path]
+def _find_checkpoint_conflict(
+    entries: Iterable[CheckpointSignature],
+    roots: Sequence[dict[int, bytes]],
+    paths: Sequence[ConsistencyPath],
 ) -> tuple[CheckpointSignature, CheckpointSignature, tuple[bytes, ...] | int] | None:
-    """Find two contradicting checkpoints. Returns them with their path or the ledger with it."""
+    """Return two conflicting checkpoints with their path, or the index of a store that has it."""
 
     def order(entry: CheckpointSignature) -> tuple[int, int, bytes]:
         return entry.checkpoint.tree_size, entry.checkpoint.height, entry.checkpoint.root
 
     ordered = sorted(entries, key=order)
     for one, other in pairwise(ordered):
-        if contradict(one.checkpoint, other.checkpoint):
+        if are_conflicting(one.checkpoint, other.checkpoint):
             return one, other, ()
-    for number, known in enumerate(roots):
-        held = [each for each in ordered if known.get(each.checkpoint.tree_size) == _root(each)]
-        if not held:
+    for store_index, store_roots in enumerate(roots):
+        matching = [
+            signed
+            for signed in ordered
+            if store_roots.get(signed.checkpoint.tree_size) == _root(signed)
+        ]
+        if not matching:
             continue
-        largest = held[-1]
-        for each in ordered:
-            size = each.checkpoint.tree_size
-            if size < largest.checkpoint.tree_size and known[size] != _root(each):
-                return each, largest, number
-    by_size = {each.checkpoint.tree_size: each for each in ordered}  # equal sizes, equal roots
+        largest = matching[-1]
+        for signed in ordered:
+            size = signed.checkpoint.tree_size
+            if size < largest.checkpoint.tree_size and store_roots[size] != _root(signed):
+                return signed, largest, store_index
+    # here, equal sizes imply equal roots
+    by_size = {signed.checkpoint.tree_size: signed for signed in ordered}
     for path in paths:
         old, new = by_size.get(path.old_size), by_size.get(path.new_size)
-        if old and new and contradict(old.checkpoint, new.checkpoint, path.hashes):
+        if old and new and are_conflicting(old.checkpoint, new.checkpoint, path.hashes):
             return old, new, path.hashes
     return None
 
@@ -191,25 +212,25 @@ def _root(entry: CheckpointSignature) -> bytes:
     return entry.checkpoint.root
 
 
-def _two_proposals(
+def _find_proposal_equivocation(
     entries: list[ProposalSignature], valid: Callable[[ProposalSignature], bool]
-) -> TwoProposals | None:
-    """Find a contradiction among one leader's proposals. Checks signatures only if there is one."""
-    if _pair(entries) is None:
+) -> ProposalPair | None:
+    """Find a conflict among one leader's proposals, verifying signatures only if there is one."""
+    if _find_proposal_conflict(entries) is None:
         return None
-    return _pair([entry for entry in entries if valid(entry)])
+    return _find_proposal_conflict([entry for entry in entries if valid(entry)])
 
 
-def _pair(entries: Sequence[ProposalSignature]) -> TwoProposals | None:
-    first: dict[tuple[int, int], ProposalSignature] = {}
+def _find_proposal_conflict(entries: Sequence[ProposalSignature]) -> ProposalPair | None:
+    by_position: dict[tuple[int, int], ProposalSignature] = {}
     for entry in entries:
-        found = TwoProposals(first.setdefault((entry.term, entry.index), entry), entry)
-        if found.contradict():
-            return found
-    for (term, index), entry in first.items():
-        following = first.get((term, index + 1))
+        pair = ProposalPair(by_position.setdefault((entry.term, entry.index), entry), entry)
+        if pair.is_conflicting():
+            return pair
+    for (term, index), entry in by_position.items():
+        following = by_position.get((term, index + 1))
         if following is not None:
-            found = TwoProposals(entry, following)
-            if found.contradict():
-                return found
+            pair = ProposalPair(entry, following)
+            if pair.is_conflicting():
+                return pair
     return None

@@ -1,7 +1,8 @@
-"""Leaf-by-leaf comparison of two ledgers: equal, one a prefix of the other, or forked, and where.
+"""Fork detection: compares two ledgers leaf by leaf and finds where they diverge.
 
-Pure: bytes come from a `Readable`. Only leaves are compared, because checkpoints cover these. Roots
-and paths are made from them, so a store's own statements about itself do not count.
+Performs no I/O of its own; bytes come from a `KeyValueReader`. Only leaves are compared, because
+checkpoints commit to them. Roots and paths are recomputed from the leaves, so a store's derived
+data is not trusted.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,8 +21,8 @@ from ledger.types import Height, LeafIndex, TreeSize
 Relation = Literal["same", "prefix", "fork", "unknown"]
 
 
-class Readable(Protocol):
-    """A ledger's keys and values: a store, an export or a simulator's disk."""
+class KeyValueReader(Protocol):
+    """Read access to a ledger's keys and values: a store, a ledger export or a simulated disk."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, or None."""
@@ -30,10 +31,10 @@ class Readable(Protocol):
         """Yield keys and values with start ≤ key < stop, in order."""
 
 
-class UpTo:
-    """A ledger's leaves, attachments and certificates up to a checkpoint."""
+class TruncatedLedger:
+    """A view of a ledger whose leaves, attachments and certificates end at a checkpoint."""
 
-    def __init__(self, source: Readable, end: Checkpoint) -> None:
+    def __init__(self, source: KeyValueReader, end: Checkpoint) -> None:
         self._source = source
         size = LeafIndex(end.tree_size)
         keys = store_keys.leaf_key(size), store_keys.attached_key(size)
@@ -46,13 +47,13 @@ class UpTo:
         return self._source.get(key) if key < self._stops.get(key[:1], b"\xff") else None
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys and values with start ≤ key < stop, in order. Both are of one kind."""
+        """Yield keys and values with start ≤ key < stop. The range must cover one key prefix."""
         return self._source.scan(start, min(stop, self._stops.get(start[:1], stop)))
 
 
 @dataclass(frozen=True, slots=True)
-class End:
-    """The end of a ledger: the tree after its last complete block. height 0: there is no block."""
+class LedgerHead:
+    """The Merkle tree after a ledger's last complete block. `height` is 0 if there is no block."""
 
     height: int
     tree_size: int
@@ -61,36 +62,38 @@ class End:
 
 @dataclass(frozen=True, slots=True)
 class Comparison:
-    """The relation of two ledgers.
+    """The result of comparing two ledgers.
 
-    common: the last block that both have; height 0 if they share none. leaf_index: the first leaf
-    that differs or that one ledger lacks, or None. ends: of both ledgers. shorter: 0 or 1 if that
-    ledger is a prefix of the other.
+    Attributes:
+        common: The last block that both have, with height 0 if they share none.
+        leaf_index: The first leaf that differs or is missing from one ledger, or None.
+        heads: The head of each ledger.
+        shorter: The index (0 or 1) of the ledger that is a prefix of the other, or None.
     """
 
     relation: Relation
-    common: End
+    common: LedgerHead
     leaf_index: LeafIndex | None
-    ends: tuple[End, End]
+    heads: tuple[LedgerHead, LedgerHead]
     shorter: int | None
 
 
-class _Walk:
-    """A ledger's last complete block while its leaves are read."""
+class _HeadTracker:
+    """Tracks a ledger's last complete block while its leaves are read."""
 
     def __init__(self) -> None:
         self._tree = CompactRange()
-        self.end = End(0, 0, self._tree.root())
+        self.head = LedgerHead(0, 0, self._tree.root())
 
-    def take(self, leaf: bytes) -> None:
-        """Take the next leaf."""
+    def append(self, leaf: bytes) -> None:
+        """Append the next leaf."""
         self._tree = self._tree.append(leaf_hash(leaf))
-        header = _header(leaf)
+        header = _try_parse_header(leaf)
         if header is not None:
-            self.end = End(header.height, self._tree.size, self._tree.root())
+            self.head = LedgerHead(header.height, self._tree.size, self._tree.root())
 
 
-def _header(leaf: bytes) -> BlockHeader | None:
+def _try_parse_header(leaf: bytes) -> BlockHeader | None:
     try:
         parsed = parse_any_leaf(leaf)
     except Malformed:
@@ -98,104 +101,114 @@ def _header(leaf: bytes) -> BlockHeader | None:
     return parsed if isinstance(parsed, BlockHeader) else None
 
 
-def leaves(store: Readable) -> Iterator[bytes]:
-    """Yield every leaf from the first on, up to the first gap."""
+def iter_contiguous_leaves(store: KeyValueReader) -> Iterator[bytes]:
+    """Yield the leaves in order, stopping silently at the first gap."""
     with suppress(Malformed):
-        yield from all_leaves(store)
+        yield from iter_all_leaves(store)
 
 
-def all_leaves(store: Readable) -> Iterator[bytes]:
-    """Yield every leaf of a ledger. Raises Malformed if one is missing."""
+def iter_all_leaves(store: KeyValueReader) -> Iterator[bytes]:
+    """Yield all leaves of a ledger. Raises Malformed if any is missing."""
     stop = bytes([store_keys.LEAF[0] + 1])
     for index, (key, leaf) in enumerate(store.scan(store_keys.LEAF, stop)):
         if key != store_keys.leaf_key(LeafIndex(index)):
             raise Malformed("ledger", f"leaf {index} is missing")
         yield leaf
-    check_older_blocks(store)
+    check_backfill_complete(store)
 
 
-def check_older_blocks(store: Readable) -> None:
-    """Check that a store waits for no older blocks, as a new node's does. Raises Malformed."""
-    if store.get(store_keys.JOINED_MARK) is not None:
-        raise Malformed("ledger", "it is a new node's, and older blocks are still to come")
+def check_backfill_complete(store: KeyValueReader) -> None:
+    """Raise Malformed if the store belongs to a new node that is still backfilling."""
+    if store.get(store_keys.BACKFILL_MARK) is not None:
+        raise Malformed("ledger", "it belongs to a new node that is still backfilling older blocks")
 
 
-def ledger_of(store: Readable) -> bytes | None:
+def read_ledger_id(store: KeyValueReader) -> bytes | None:
     """Return the ledger id in a store's first block, or None if it has no block."""
-    for leaf in leaves(store):
-        header = _header(leaf)
+    for leaf in iter_contiguous_leaves(store):
+        header = _try_parse_header(leaf)
         if header is not None:
             return header.ledger_id
     return None
 
 
-def compare(one: Readable, other: Readable) -> Comparison:
-    """Compare two ledgers and find where they part. Reads every leaf of both once.
+def compare_ledgers(one: KeyValueReader, other: KeyValueReader) -> Comparison:
+    """Compare two ledgers and find where they diverge. Reads every leaf of both once.
 
-    Raises Malformed if one lacks a leaf.
+    Raises:
+        Malformed: A ledger is missing a leaf.
     """
-    walks = (_Walk(), _Walk())
-    common = walks[0].end
-    parted: LeafIndex | None = None
+    trackers = (_HeadTracker(), _HeadTracker())
+    common = trackers[0].head
+    divergence: LeafIndex | None = None
     missing = [False, False]
-    for index, pair in enumerate(zip_longest(all_leaves(one), all_leaves(other))):
-        if parted is None and pair[0] != pair[1]:
-            parted = LeafIndex(index)
+    for index, pair in enumerate(zip_longest(iter_all_leaves(one), iter_all_leaves(other))):
+        if divergence is None and pair[0] != pair[1]:
+            divergence = LeafIndex(index)
             missing = [leaf is None for leaf in pair]
-        for walk, leaf in zip(walks, pair, strict=True):
+        for tracker, leaf in zip(trackers, pair, strict=True):
             if leaf is not None:
-                walk.take(leaf)
-        if parted is None:
-            common = walks[0].end
-    ends = (walks[0].end, walks[1].end)
-    if parted is None:
-        return Comparison("same", common, None, ends, None)
+                tracker.append(leaf)
+        if divergence is None:
+            common = trackers[0].head
+    heads = (trackers[0].head, trackers[1].head)
+    if divergence is None:
+        return Comparison("same", common, None, heads, None)
     shorter = missing.index(True) if any(missing) else None
     relation: Relation = "fork" if shorter is None else "prefix"
-    return Comparison(relation, common, parted, ends, shorter)
+    return Comparison(relation, common, divergence, heads, shorter)
 
 
-def place(checkpoint: Checkpoint, store: Readable) -> Relation:
-    """Return how a checkpoint relates to a ledger.
+def compare_checkpoint(checkpoint: Checkpoint, store: KeyValueReader) -> Relation:
+    """Determine how a checkpoint relates to a ledger.
 
-    "same" means its end, "unknown" that the ledger ends before the checkpoint's tree does. Raises
-    Malformed if the ledger lacks older blocks.
+    Returns:
+        "same" if it is the ledger's head, "prefix" if the ledger extends it, "fork" if the roots
+        differ, and "unknown" if the ledger is too short to tell.
+
+    Raises:
+        Malformed: The store is still backfilling older blocks.
     """
-    check_older_blocks(store)
-    roots = roots_at(store, [checkpoint.tree_size])
+    check_backfill_complete(store)
+    roots = compute_roots(store, [checkpoint.tree_size])
     if checkpoint.tree_size not in roots:
         return "unknown"
     if roots[checkpoint.tree_size] != checkpoint.root:
         return "fork"
-    more = store.get(store_keys.leaf_key(LeafIndex(checkpoint.tree_size))) is not None
-    return "prefix" if more else "same"
+    has_more_leaves = store.get(store_keys.leaf_key(LeafIndex(checkpoint.tree_size))) is not None
+    return "prefix" if has_more_leaves else "same"
 
 
-def roots_at(store: Readable, sizes: Sequence[int]) -> dict[int, bytes]:
-    """Return the root at each of these sizes that the ledger reaches. Reads its leaves once.
+def compute_roots(store: KeyValueReader, sizes: Sequence[int]) -> dict[int, bytes]:
+    """Compute the root at each of these tree sizes that the ledger reaches, in one pass.
 
-    No tree of a ledger has a size below 1, so such sizes have no root.
+    Sizes below 1 are ignored.
     """
-    wanted = sorted({size for size in sizes if size > 0}, reverse=True)
+    pending_sizes = sorted({size for size in sizes if size > 0}, reverse=True)
     roots: dict[int, bytes] = {}
-    if not wanted:
+    if not pending_sizes:
         return roots
     tree = CompactRange()
-    for leaf in leaves(store):
+    for leaf in iter_contiguous_leaves(store):
         tree = tree.append(leaf_hash(leaf))
-        if tree.size == wanted[-1]:
-            roots[wanted.pop()] = tree.root()
-            if not wanted:
+        if tree.size == pending_sizes[-1]:
+            roots[pending_sizes.pop()] = tree.root()
+            if not pending_sizes:
                 break
     return roots
 
 
-def full_path(store: Readable, *, old_size: int, new_size: int) -> tuple[bytes, ...]:
-    """Make a full consistency path (`ledger.checkpoints.contradict`) from the ledger's leaves.
+def build_consistency_path(
+    store: KeyValueReader, *, old_size: int, new_size: int
+) -> tuple[bytes, ...]:
+    """Build a full consistency path (`ledger.checkpoints.contradict`) from the ledger's leaves.
 
-    If the old tree is one complete subtree, its root comes first. The ledger has at least new_size
-    leaves, and 0 < old_size < new_size. Memory is bounded: first the subtrees on the path are
-    found, then they are hashed while the leaves are read once.
+    If the old tree is one complete subtree, its root comes first. Memory use is bounded: a dry run
+    finds the subtrees on the path, which are then hashed in one pass over the leaves.
+
+    Args:
+        old_size: The smaller tree size, 0 < old_size < new_size.
+        new_size: The larger tree size, at most the ledger's number of leaves.
     """
     ranges: dict[tuple[int, int], CompactRange] = {}
 
@@ -203,23 +216,25 @@ def full_path(store: Readable, *, old_size: int, new_size: int) -> tuple[bytes, 
         ranges[level, index] = CompactRange()
         return bytes(32)
 
-    _path(note, old_size=old_size, new_size=new_size)
+    _full_consistency_proof(note, old_size=old_size, new_size=new_size)
     spans = sorted((index << level, (index + 1) << level, level, index) for level, index in ranges)
-    at = 0
-    for number, leaf in enumerate(leaves(store)):
-        while at < len(spans) and number >= spans[at][1]:
-            at += 1
-        if at == len(spans):
+    span_index = 0
+    for leaf_index, leaf in enumerate(iter_contiguous_leaves(store)):
+        while span_index < len(spans) and leaf_index >= spans[span_index][1]:
+            span_index += 1
+        if span_index == len(spans):
             break
-        begin, _, level, index = spans[at]
-        if number >= begin:
+        begin, _, level, index = spans[span_index]
+        if leaf_index >= begin:
             ranges[level, index] = ranges[level, index].append(leaf_hash(leaf))
-    return _path(
+    return _full_consistency_proof(
         lambda level, index: ranges[level, index].root(), old_size=old_size, new_size=new_size
     )
 
 
-def _path(nodes: NodeReader, *, old_size: int, new_size: int) -> tuple[bytes, ...]:
+def _full_consistency_proof(
+    nodes: NodeReader, *, old_size: int, new_size: int
+) -> tuple[bytes, ...]:
     proof = consistency_proof(nodes, old_size=TreeSize(old_size), new_size=TreeSize(new_size))
     if old_size & (old_size - 1) == 0:
         return (nodes(old_size.bit_length() - 1, 0), *proof)

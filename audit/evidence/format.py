@@ -1,8 +1,8 @@
-"""Evidence files: contradicting signatures in a file that stands alone.
+"""Evidence files: self-contained proof that nodes equivocated.
 
-JSON with one accepted spelling, as in `audit.proofs.format`. The checker needs only the genesis,
-which tells which department answers for a node. If one accusation in a file fails, the whole file
-is refused, so nobody can be accused wrongly beside the guilty.
+The format is canonical JSON, as in `audit.proofs.format`. Verification needs only the genesis,
+which determines the department responsible for each node. One invalid accusation invalidates the
+whole file, so a false accusation cannot hide among true ones.
 """
 
 from collections.abc import Sequence
@@ -11,40 +11,47 @@ from typing import Annotated, Any, Literal, TypeAlias
 
 from msgspec import Meta
 
-from audit.evidence.admissions import WORDS_MAX, admitted
-from audit.evidence.equivocation import Contradiction, TwoCheckpoints, TwoProposals, holds
+from audit.evidence.admissions import ADMISSION_RECORDS_MAX, verify_admission
+from audit.evidence.equivocation import CheckpointPair, Equivocation, ProposalPair, is_proven
 from audit.evidence.statements import (
     CheckpointSignature,
     ProposalSignature,
     Signatories,
     Signatory,
-    signatories_of,
+    genesis_signatories,
 )
-from audit.proofs.format import HexId, Json, ProofRefused, accept_one_spelling, one_spelling
+from audit.proofs.format import (
+    HexId,
+    InvalidProof,
+    JsonObject,
+    decode_canonical_json,
+    encode_canonical_json,
+)
 from contracts.consortium import check_genesis
-from ledger.checkpoints import Checkpoint, Cosignature, contradict
+from ledger.checkpoints import Checkpoint, Cosignature, are_conflicting
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
 from ledger.types import Hash, Identifier, Natural, NodeId, Signature
 
 EVIDENCE_BYTES_MAX = 4 * 1024 * 1024
-"""Limit of an evidence file, in bytes of JSON."""
+"""Maximum size of an evidence file."""
 
 ACCUSED_MAX = 2_048
-"""Limit of the contradictions in one file."""
+"""Maximum number of accusations in one file."""
 
 FORMAT: Literal["concordat/evidence/1"] = "concordat/evidence/1"
 
-EVIDENCE_START = b'{\n "format": "' + FORMAT.encode() + b'"'
-"""The beginning of every evidence file."""
+EVIDENCE_PREFIX = b'{\n "format": "' + FORMAT.encode() + b'"'
+"""The prefix of every evidence file."""
 
 _Path = Annotated[tuple[Hash, ...], Meta(max_length=66)]
 
 
-class CheckpointPart(Json, frozen=True):
-    """A checkpoint and a node's signature on it.
+class CheckpointPart(JsonObject, frozen=True):
+    """A checkpoint with one node's signature.
 
-    signature: cosignature (`ledger.checkpoints`), by the node's checkpoint key.
+    Attributes:
+        signature: The cosignature (`ledger.checkpoints`) by the node's checkpoint key.
     """
 
     height: Natural
@@ -54,12 +61,14 @@ class CheckpointPart(Json, frozen=True):
     signature: Signature
 
 
-class CheckpointsPart(Json, frozen=True, tag_field="kind", tag="checkpoints"):
-    """Two checkpoints that one node signed.
+class CheckpointsPart(JsonObject, frozen=True, tag_field="kind", tag="checkpoints"):
+    """Two conflicting checkpoints that one node signed.
 
-    department: the one that answers for the node. one: has the smaller tree, then the smaller
-    height, then the smaller root. path: empty if the two contradict each other as they are; else
-    the consistency path between their sizes in full.
+    Attributes:
+        department: The department responsible for the node.
+        one: The checkpoint that sorts first by tree size, then height, then root.
+        path: The full consistency path between the two sizes, or empty if the checkpoints conflict
+            without it.
     """
 
     node_id: HexId
@@ -69,11 +78,13 @@ class CheckpointsPart(Json, frozen=True, tag_field="kind", tag="checkpoints"):
     path: _Path
 
 
-class ProposalPart(Json, frozen=True):
-    """A leader's signed proposal of an entry.
+class ProposalPart(JsonObject, frozen=True):
+    """A leader's signed proposal of a Raft entry.
 
-    previous_hash: hash of the entry before it. digest: SHA-256 of the entry's bytes. signature:
-    over the statement `proposal`, by the leader's proposal key.
+    Attributes:
+        previous_hash: The hash of the preceding entry.
+        digest: The SHA-256 of the entry's bytes.
+        signature: The signature over the `proposal` statement, by the leader's proposal key.
     """
 
     index: Natural
@@ -82,11 +93,12 @@ class ProposalPart(Json, frozen=True):
     signature: Signature
 
 
-class ProposalsPart(Json, frozen=True, tag_field="kind", tag="proposals"):
-    """Two proposals that one leader signed in one term.
+class ProposalsPart(JsonObject, frozen=True, tag_field="kind", tag="proposals"):
+    """Two conflicting proposals that one leader signed in one term.
 
-    department: the one that answers for the node. one: has the smaller index, then the smaller
-    statement.
+    Attributes:
+        department: The department responsible for the node.
+        one: The proposal that sorts first by index, then by signed statement.
     """
 
     node_id: HexId
@@ -96,86 +108,92 @@ class ProposalsPart(Json, frozen=True, tag_field="kind", tag="proposals"):
     other: ProposalPart
 
 
-Part: TypeAlias = CheckpointsPart | ProposalsPart
+AccusationPart: TypeAlias = CheckpointsPart | ProposalsPart
 
 
-class AdmissionPart(Json, frozen=True):
-    """A proof that a department runs a node, by its own or founders' records
-    (`audit.evidence.admissions`).
+class AdmissionPart(JsonObject, frozen=True):
+    """Proof that a department operates a node (`audit.evidence.admissions`).
 
-    leaves: of these records.
+    Attributes:
+        leaves: The leaves of the department's or the founders' records that admitted the node.
     """
 
     node_id: HexId
-    leaves: Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=WORDS_MAX)]
+    leaves: Annotated[tuple[bytes, ...], Meta(min_length=1, max_length=ADMISSION_RECORDS_MAX)]
 
 
-class Evidence(Json, frozen=True):
-    """A whole evidence file.
+class Evidence(JsonObject, frozen=True):
+    """An evidence file.
 
-    admissions: of the accused nodes that genesis does not name, sorted by node id. accused: sorted
-    by node id, then kind, each once.
+    Attributes:
+        admissions: Admission proofs of the accused nodes that are not in the genesis, sorted by
+            node id.
+        accused: The accusations, unique and sorted by node id, then kind.
     """
 
     format: Literal["concordat/evidence/1"]
     ledger_id: HexId
     admissions: Annotated[tuple[AdmissionPart, ...], Meta(max_length=ACCUSED_MAX)]
-    accused: Annotated[tuple[Part, ...], Meta(min_length=1, max_length=ACCUSED_MAX)]
+    accused: Annotated[tuple[AccusationPart, ...], Meta(min_length=1, max_length=ACCUSED_MAX)]
 
     def to_json(self) -> bytes:
-        """Return the file's content in the one accepted spelling."""
-        return one_spelling(self)
+        """Encode the file as canonical JSON."""
+        return encode_canonical_json(self)
 
 
 @dataclass(frozen=True, slots=True)
-class Accused:
-    """One node that signed two contradicting statements.
+class AccusedNode:
+    """A node that signed two conflicting statements.
 
-    voter: True if genesis lets it vote. words: the statements in sentences. vouched: the founders
-    that attribute the node to the department, if genesis does not name the department. fingerprint:
-    in that case, of the enrolment that they admitted, to be compared with the department.
+    Attributes:
+        voter: Whether the node is a voter in the genesis.
+        sentences: The accusation in plain English.
+        vouched_by: For a department that is not in the genesis, the founders that attribute the
+            node to it.
+        fingerprint: For such a department, the fingerprint of the enrolment that the founders
+            admitted, which should be confirmed with the department.
     """
 
     department: str
     node_id: NodeId
     voter: bool
     kind: str
-    words: tuple[str, ...]
-    vouched: tuple[str, ...] = ()
+    sentences: tuple[str, ...]
+    vouched_by: tuple[str, ...] = ()
     fingerprint: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Convicted:
-    """The result of a valid evidence file."""
+class VerifiedEvidence:
+    """What a verified evidence file establishes."""
 
     ledger_id: bytes
     fingerprint: str
-    accused: tuple[Accused, ...]
+    accused: tuple[AccusedNode, ...]
 
     @property
     def departments(self) -> tuple[str, ...]:
-        """Departments whose own records prove that they signed two contradicting statements."""
-        return tuple(sorted({each.department for each in self.accused if not each.vouched}))
+        """The departments whose own records prove that their nodes equivocated."""
+        return tuple(sorted({node.department for node in self.accused if not node.vouched_by}))
 
     @property
-    def vouched(self) -> tuple[str, ...]:
-        """Accused departments that only founders identify: guilty, or those founders lied."""
-        return tuple(sorted({each.department for each in self.accused if each.vouched}))
+    def vouched_departments(self) -> tuple[str, ...]:
+        """Accused departments identified only by founders: either they or the founders are guilty."""
+        return tuple(sorted({node.department for node in self.accused if node.vouched_by}))
 
     def facts(self) -> dict[str, Any]:
-        """Return the same as JSON values for programs."""
+        """Return the result as JSON values."""
         return {
             "departments": list(self.departments),
-            "vouched": list(self.vouched),
+            "vouched": list(self.vouched_departments),
             "accused": [
                 {
                     "department": entry.department,
                     "node_id": entry.node_id.hex(),
                     "voter": entry.voter,
                     "kind": entry.kind,
-                    "statement": list(entry.words),
-                    "vouched_by": list(entry.vouched),
+                    "statement": list(entry.sentences),
+                    "vouched_by": list(entry.vouched_by),
                     "fingerprint": entry.fingerprint,
                 }
                 for entry in self.accused
@@ -183,30 +201,38 @@ class Convicted:
         }
 
 
-def evidence_file(
-    found: Sequence[Contradiction],
+def build_evidence_file(
+    equivocations: Sequence[Equivocation],
     genesis: GenesisFile,
     signatories: Signatories | None = None,
 ) -> bytes:
-    """Make and check the evidence file of at least one contradiction. Raises ProofRefused.
+    """Build and verify the evidence file for one or more equivocations.
 
-    signatories: those with which the contradictions were found, by default those of genesis.
+    Args:
+        signatories: Those that were used to find the equivocations; by default the nodes of the
+            genesis.
+
+    Raises:
+        InvalidProof: The resulting file does not verify.
     """
-    signatories = signatories or signatories_of(genesis.genesis)
+    signatories = signatories or genesis_signatories(genesis.genesis)
     admissions = {
-        each.node_id: signatories[each.node_id].admission
-        for each in found
-        if signatories[each.node_id].admission
+        equivocation.node_id: signatories[equivocation.node_id].admission
+        for equivocation in equivocations
+        if signatories[equivocation.node_id].admission
     }
     parts = sorted(
-        (_part(each, signatories[each.node_id]) for each in found),
-        key=_order,
+        (
+            _to_accusation_part(equivocation, signatories[equivocation.node_id])
+            for equivocation in equivocations
+        ),
+        key=_accusation_sort_key,
     )
     evidence = Evidence(
         format=FORMAT,
         ledger_id=genesis.ledger_id.hex(),
         admissions=tuple(
-            AdmissionPart(node_id.hex(), words) for node_id, words in sorted(admissions.items())
+            AdmissionPart(node_id.hex(), leaves) for node_id, leaves in sorted(admissions.items())
         ),
         accused=tuple(parts),
     )
@@ -215,10 +241,14 @@ def evidence_file(
     return data
 
 
-def check_evidence(data: bytes, genesis: GenesisFile) -> Convicted:
-    """Return whom an evidence file convicts. Raises ProofRefused if it convicts nobody.
+def check_evidence(data: bytes, genesis: GenesisFile) -> VerifiedEvidence:
+    """Verify an evidence file, and return the accusations that it proves.
 
-    genesis: of the ledger that the evidence is about, or of one that continues it.
+    Args:
+        genesis: The genesis file of the ledger that the evidence is about, or of a successor.
+
+    Raises:
+        InvalidProof: The file is malformed, or any of its accusations is invalid.
     """
     evidence = parse_evidence(data)
     try:
@@ -227,160 +257,183 @@ def check_evidence(data: bytes, genesis: GenesisFile) -> Convicted:
         genesis = ledgers.get(evidence.ledger_id, genesis)
         check_genesis(genesis.genesis)
     except LedgerError as error:
-        raise ProofRefused(error.what, error.why, remedy=error.remedy) from None
+        raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
     if evidence.ledger_id != genesis.ledger_id.hex():
-        raise ProofRefused(
+        raise InvalidProof(
             "evidence",
-            "it is about another ledger than this genesis'",
-            remedy="Give the genesis of the ledger that it is about; compare the fingerprint.",
+            "it is about a ledger that does not belong to this genesis file",
+            remedy="Use that ledger's genesis file, and confirm its fingerprint.",
         )
-    keys = [_order(part) for part in evidence.accused]
+    keys = [_accusation_sort_key(part) for part in evidence.accused]
     if keys != sorted(set(keys)):
-        raise ProofRefused("evidence", "the accused are not sorted and unique")
-    signatories = _signatories(evidence, genesis)
-    return Convicted(
+        raise InvalidProof("evidence", "the accused are not sorted and unique")
+    signatories = _verify_admissions(evidence, genesis)
+    return VerifiedEvidence(
         genesis.ledger_id,
         genesis.fingerprint,
-        tuple(_judged(part, genesis, signatories) for part in evidence.accused),
+        tuple(_verify_accusation(part, genesis, signatories) for part in evidence.accused),
     )
 
 
-def _signatories(evidence: Evidence, genesis: GenesisFile) -> Signatories:
-    """Return the nodes of genesis, and the accused ones that the file's admissions add."""
-    found = signatories_of(genesis.genesis)
-    named = [part.node_id for part in evidence.admissions]
+def _verify_admissions(evidence: Evidence, genesis: GenesisFile) -> Signatories:
+    """Return the nodes of the genesis, plus the accused nodes that the file's admissions add."""
+    signatories = genesis_signatories(genesis.genesis)
+    admitted_ids = [part.node_id for part in evidence.admissions]
     accused = {part.node_id for part in evidence.accused}
-    if named != sorted(set(named)) or not accused.issuperset(named):
-        raise ProofRefused("evidence", "its admissions are not sorted, unique and of the accused")
+    if admitted_ids != sorted(set(admitted_ids)) or not accused.issuperset(admitted_ids):
+        raise InvalidProof(
+            "evidence", "its admissions must be sorted, unique and for accused nodes"
+        )
     for part in evidence.admissions:
         node_id = bytes.fromhex(part.node_id)
         try:
-            signatory = admitted(part.leaves, genesis).get(node_id)
+            signatory = verify_admission(part.leaves, genesis).get(node_id)
         except LedgerError as error:
-            raise ProofRefused(error.what, error.why) from None
-        if signatory is None or node_id in found:
-            raise ProofRefused("evidence", f"an admission is not of node {part.node_id}")
-        found[node_id] = signatory
-    return found
+            raise InvalidProof(error.what, error.why) from None
+        if signatory is None or node_id in signatories:
+            raise InvalidProof("evidence", f"the admission for node {part.node_id} is invalid")
+        signatories[node_id] = signatory
+    return signatories
 
 
 def parse_evidence(data: bytes) -> Evidence:
-    """Parse an evidence file. Checks only its format. Raises ProofRefused."""
-    return accept_one_spelling(data, Evidence, what="evidence", bytes_max=EVIDENCE_BYTES_MAX)
+    """Parse an evidence file without verifying it. Raises InvalidProof if it is malformed."""
+    return decode_canonical_json(data, Evidence, what="evidence", bytes_max=EVIDENCE_BYTES_MAX)
 
 
-def _order(part: Part) -> tuple[str, str]:
+def _accusation_sort_key(part: AccusationPart) -> tuple[str, str]:
     return part.node_id, "checkpoints" if isinstance(part, CheckpointsPart) else "proposals"
 
 
-def _part(found: Contradiction, signatory: Signatory) -> Part:
-    node_id = found.node_id.hex()
-    if isinstance(found, TwoProposals):
-        one, other = sorted((found.one, found.other), key=lambda each: (each.index, each.statement))
-        return ProposalsPart(
-            node_id, signatory.department, one.term, _proposal(one), _proposal(other)
+def _to_accusation_part(equivocation: Equivocation, signatory: Signatory) -> AccusationPart:
+    node_id = equivocation.node_id.hex()
+    if isinstance(equivocation, ProposalPair):
+        one, other = sorted(
+            (equivocation.one, equivocation.other),
+            key=lambda signed: (signed.index, signed.statement),
         )
-    first, second = sorted((found.one, found.other), key=_size)
+        return ProposalsPart(
+            node_id,
+            signatory.department,
+            one.term,
+            _to_proposal_part(one),
+            _to_proposal_part(other),
+        )
+    first, second = sorted((equivocation.one, equivocation.other), key=_checkpoint_sort_key)
     return CheckpointsPart(
-        node_id, signatory.department, _checkpoint(first), _checkpoint(second), found.path
+        node_id,
+        signatory.department,
+        _to_checkpoint_part(first),
+        _to_checkpoint_part(second),
+        equivocation.path,
     )
 
 
-def _size(signed: CheckpointSignature) -> tuple[int, int, bytes]:
+def _checkpoint_sort_key(signed: CheckpointSignature) -> tuple[int, int, bytes]:
     checkpoint = signed.checkpoint
     return checkpoint.tree_size, checkpoint.height, checkpoint.root
 
 
-def _checkpoint(signed: CheckpointSignature) -> CheckpointPart:
-    entry, by = signed.checkpoint, signed.cosignature
-    return CheckpointPart(entry.height, entry.tree_size, entry.root, by.timestamp_s, by.signature)
+def _to_checkpoint_part(signed: CheckpointSignature) -> CheckpointPart:
+    checkpoint, cosignature = signed.checkpoint, signed.cosignature
+    return CheckpointPart(
+        checkpoint.height,
+        checkpoint.tree_size,
+        checkpoint.root,
+        cosignature.timestamp_s,
+        cosignature.signature,
+    )
 
 
-def _proposal(signed: ProposalSignature) -> ProposalPart:
+def _to_proposal_part(signed: ProposalSignature) -> ProposalPart:
     return ProposalPart(signed.index, signed.previous_hash, signed.digest, signed.signature)
 
 
-def _judged(part: Part, genesis: GenesisFile, signatories: Signatories) -> Accused:
+def _verify_accusation(
+    part: AccusationPart, genesis: GenesisFile, signatories: Signatories
+) -> AccusedNode:
     node_id = bytes.fromhex(part.node_id)
     signatory = signatories.get(node_id)
     if signatory is None or signatory.department != part.department:
-        raise ProofRefused("evidence", f"{part.department} does not answer for {part.node_id}")
-    found = _found(part, node_id, genesis.ledger_id)
-    if _part(found, signatory) != part:
-        raise ProofRefused("evidence", "a pair does not stand in its order")
-    if not holds(found, signatory):
-        raise ProofRefused(
-            "evidence", f"it does not show that {part.department} contradicts itself"
-        )
-    if isinstance(found, TwoCheckpoints):
-        needed = not contradict(found.one.checkpoint, found.other.checkpoint)
-        if not needed and found.path:
-            raise ProofRefused("evidence", "it has a path that it does not need")
-    return Accused(
+        raise InvalidProof("evidence", f"{part.department} is not responsible for {part.node_id}")
+    equivocation = _to_equivocation(part, node_id, genesis.ledger_id)
+    if _to_accusation_part(equivocation, signatory) != part:
+        raise InvalidProof("evidence", "a pair is not in canonical order")
+    if not is_proven(equivocation, signatory):
+        raise InvalidProof("evidence", f"it does not prove that {part.department} equivocated")
+    if isinstance(equivocation, CheckpointPair):
+        needs_path = not are_conflicting(equivocation.one.checkpoint, equivocation.other.checkpoint)
+        if not needs_path and equivocation.path:
+            raise InvalidProof("evidence", "it contains an unnecessary consistency path")
+    return AccusedNode(
         signatory.department,
         node_id,
         node_id in genesis.genesis.voters,
         "checkpoints" if isinstance(part, CheckpointsPart) else "proposals",
-        (*_words(part), *_vouchers(signatory)),
-        signatory.vouched,
+        (*_describe_accusation(part), *_describe_vouchers(signatory)),
+        signatory.vouched_by,
         signatory.fingerprint,
     )
 
 
-def _vouchers(signatory: Signatory) -> tuple[str, ...]:
-    """Describe who vouches for the node. Returns () if its department answers for it itself."""
-    if not signatory.vouched:
+def _describe_vouchers(signatory: Signatory) -> tuple[str, ...]:
+    """Describe the founders that vouch for the node, if its department is not in the genesis."""
+    if not signatory.vouched_by:
         return ()
     return (
-        f"The node came with the enrolment of fingerprint {signatory.fingerprint}, which "
-        f"{', '.join(signatory.vouched)} admitted as {signatory.department}.",
-        f"Compare it with {signatory.department} by telephone: if it is not theirs, those who "
-        "admitted it gave it that name.",
+        f"The node joined with the enrolment of fingerprint {signatory.fingerprint}, which "
+        f"{', '.join(signatory.vouched_by)} admitted as {signatory.department}.",
+        f"Confirm the fingerprint with {signatory.department} by telephone: if it is not theirs, "
+        "the founders who admitted it used a false name.",
     )
 
 
-def _found(part: Part, node_id: NodeId, ledger_id: bytes) -> Contradiction:
+def _to_equivocation(part: AccusationPart, node_id: NodeId, ledger_id: bytes) -> Equivocation:
     if isinstance(part, ProposalsPart):
         one, other = (
             ProposalSignature(
                 ledger_id,
                 node_id,
                 part.term,
-                each.index,
-                each.previous_hash,
-                each.digest,
-                each.signature,
+                signed.index,
+                signed.previous_hash,
+                signed.digest,
+                signed.signature,
             )
-            for each in (part.one, part.other)
+            for signed in (part.one, part.other)
         )
-        return TwoProposals(one, other)
+        return ProposalPair(one, other)
     first, second = (
         CheckpointSignature(
-            Checkpoint(ledger_id, each.height, each.tree_size, each.root),
-            Cosignature(node_id, each.timestamp_s, each.signature),
+            Checkpoint(ledger_id, signed.height, signed.tree_size, signed.root),
+            Cosignature(node_id, signed.timestamp_s, signed.signature),
         )
-        for each in (part.one, part.other)
+        for signed in (part.one, part.other)
     )
-    return TwoCheckpoints(first, second, part.path)
+    return CheckpointPair(first, second, part.path)
 
 
-def _words(part: Part) -> tuple[str, ...]:
+def _describe_accusation(part: AccusationPart) -> tuple[str, ...]:
     if isinstance(part, ProposalsPart):
         one, other = part.one, part.other
         if one.index == other.index:
-            what = f"two different entries for index {one.index}"
+            conflict = f"two different entries for index {one.index}"
         else:
-            what = f"an entry for index {other.index} that does not build on its own before it"
-        return (f"{part.department} (node {part.node_id}) led term {part.term} and signed {what}.",)
+            conflict = (
+                f"an entry for index {other.index} that does not extend its own previous entry"
+            )
+        return (
+            f"{part.department} (node {part.node_id}) led term {part.term} and signed {conflict}.",
+        )
     first, second = part.one, part.other
-    how = (
-        "The tree of the larger has another root at the smaller size."
+    explanation = (
+        "The larger tree has a different root at the smaller size."
         if part.path
-        else "No single ledger can have both."
+        else "No single ledger can contain both."
     )
     return (
         f"{part.department} (node {part.node_id}) signed two ledgers:",
         f"height {first.height}, {first.tree_size} leaves, root {first.root.hex()};",
         f"height {second.height}, {second.tree_size} leaves, root {second.root.hex()}.",
-        how,
+        explanation,
     )

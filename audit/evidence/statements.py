@@ -1,8 +1,8 @@
-"""Signed checkpoints and proposals, as stores hold them.
+"""Extraction of signed checkpoints and proposals from stores.
 
-They are in certificates, the node's own newest signatures, its Raft log, and its evidence against
-others (`ledger.store_keys`). Nothing is checked here. Invalid bytes are skipped, because `audit
-verify` reports them.
+They come from certificates, the node's own newest signatures, its Raft log, and the evidence that
+it has recorded against other nodes (`ledger.store_keys`). Extraction verifies nothing, and skips
+malformed values because `audit verify` reports them.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,7 +14,7 @@ from typing import Protocol
 
 import msgspec
 
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from ledger import store_keys
 from ledger.checkpoints import (
     Certificate,
@@ -41,37 +41,40 @@ from ledger.statements import proposal_of_digest
 from ledger.types import Hash, Natural, NodeId, Positive, PublicKey, Signature
 
 PROPOSALS_MAX = 20_000
-"""Limit of the proposals that are taken from Raft logs. A fork needs two."""
+"""Maximum number of proposals to extract from Raft logs. Two are enough to prove a fork."""
 
 
-class Check(Protocol):
-    """Type of `ledger.signatures.verify`, and of a simulator's substitute with the same meaning."""
+class SignatureVerifier(Protocol):
+    """The signature of `ledger.signatures.verify`, and of the simulator's substitute for it."""
 
     def __call__(self, public_key: bytes, message: bytes, signature: bytes, /) -> bool:
-        """Return True if `signature` is `public_key`'s over `message`."""
+        """Return True if `signature` is valid for `message` under `public_key`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Signatory:
-    """The department that answers for a node, and the node's key for proposals.
+    """The department responsible for a node, and the node's proposal key.
 
-    admission: leaves in which the department itself admits the node (`audit.evidence.admissions`);
-    empty if genesis names the node. vouched: if genesis does not name the department, the founders
-    that identify it, sorted. fingerprint: in that case, of the enrolment that they admitted.
+    Attributes:
+        admission: The leaves that prove the node's admission (`audit.evidence.admissions`), or
+            empty if the node is in the genesis.
+        vouched_by: For a department that is not in the genesis, the sorted founders that admitted
+            it.
+        fingerprint: For such a department, the fingerprint of the enrolment that they admitted.
     """
 
     department: str
     proposal_key: PublicKey
     admission: tuple[bytes, ...] = ()
-    vouched: tuple[str, ...] = ()
+    vouched_by: tuple[str, ...] = ()
     fingerprint: str = ""
 
 
 Signatories = Mapping[NodeId, Signatory]
 
 
-def signatories_of(genesis: Genesis) -> dict[NodeId, Signatory]:
-    """Return every node that genesis names."""
+def genesis_signatories(genesis: Genesis) -> dict[NodeId, Signatory]:
+    """Return the signatory of every node in the genesis."""
     return {
         node.node_id: Signatory(entry.department, node.proposal_key)
         for entry in genesis.departments
@@ -88,11 +91,11 @@ class CheckpointSignature:
 
     @property
     def node_id(self) -> NodeId:
-        """The node that claims to have signed."""
+        """The claimed signer."""
         return self.cosignature.node_id
 
-    def holds(self, signatory: Signatory, check: Check) -> bool:
-        """Return True if the node made the signature."""
+    def is_valid(self, signatory: Signatory, check: SignatureVerifier) -> bool:
+        """Return True if the signature is valid."""
         del signatory
         message = cosignature_message(self.checkpoint, self.cosignature.timestamp_s)
         return check(self.node_id, message, self.cosignature.signature)
@@ -100,9 +103,11 @@ class CheckpointSignature:
 
 @dataclass(frozen=True, slots=True)
 class ProposalSignature:
-    """A leader's signature on an entry that it proposes at (term, index).
+    """A leader's signature on the Raft entry that it proposes at (term, index).
 
-    previous_hash: of the entry before. digest: SHA-256 of the entry's bytes.
+    Attributes:
+        previous_hash: The hash of the preceding entry.
+        digest: The SHA-256 of the entry's bytes.
     """
 
     ledger_id: bytes
@@ -129,14 +134,14 @@ class ProposalSignature:
         """The proposed entry's hash."""
         return sha256(self.statement).digest()
 
-    def holds(self, signatory: Signatory, check: Check) -> bool:
-        """Return True if the node made the signature."""
+    def is_valid(self, signatory: Signatory, check: SignatureVerifier) -> bool:
+        """Return True if the signature is valid."""
         return check(signatory.proposal_key, self.statement, self.signature)
 
 
 @dataclass(frozen=True, slots=True)
-class Path:
-    """A consistency path between two sizes of a tree. hashes: lowest first."""
+class ConsistencyPath:
+    """A consistency path between two sizes of a tree, with its hashes from the bottom up."""
 
     old_size: int
     new_size: int
@@ -145,14 +150,15 @@ class Path:
 
 @dataclass(frozen=True, slots=True)
 class Statements:
-    """Signed statements of any nodes, possibly with duplicates.
+    """Signed statements from any nodes, possibly with duplicates.
 
-    paths: consistency paths found beside them, of any tree.
+    Attributes:
+        paths: Consistency paths that were stored with them, for any tree.
     """
 
     checkpoints: tuple[CheckpointSignature, ...] = ()
     proposals: tuple[ProposalSignature, ...] = ()
-    paths: tuple[Path, ...] = ()
+    paths: tuple[ConsistencyPath, ...] = ()
 
     def __add__(self, other: "Statements") -> "Statements":
         return Statements(
@@ -162,7 +168,7 @@ class Statements:
         )
 
 
-def of_certificate(certificate: Certificate) -> Statements:
+def certificate_statements(certificate: Certificate) -> Statements:
     """Return a certificate's signatures as statements."""
     checkpoint = certificate.checkpoint
     return Statements(
@@ -170,37 +176,40 @@ def of_certificate(certificate: Certificate) -> Statements:
     )
 
 
-def statements_of(
-    stores: Sequence[Readable], ledger_id: bytes, signatories: Signatories
+def collect_statements(
+    stores: Sequence[KeyValueReader], ledger_id: bytes, signatories: Signatories
 ) -> Statements:
-    """Collect all signed checkpoints in these stores, and proposals in which their logs differ."""
-    found = Statements(proposals=tuple(_differing_proposals(stores, ledger_id)))
+    """Collect all signed checkpoints in the stores, and the proposals where their logs differ."""
+    statements = Statements(proposals=tuple(_differing_proposals(stores, ledger_id)))
     for store in stores:
-        found += Statements(
-            (*_certified(store), *_own(store, ledger_id, signatories)),
+        statements += Statements(
+            (
+                *_read_certificate_signatures(store),
+                *_read_own_signatures(store, ledger_id, signatories),
+            ),
         )
-        found += _evidence(store, ledger_id)
+        statements += _read_evidence(store, ledger_id)
     return Statements(
-        tuple(entry for entry in found.checkpoints if entry.checkpoint.ledger_id == ledger_id),
-        found.proposals,
-        found.paths,
+        tuple(entry for entry in statements.checkpoints if entry.checkpoint.ledger_id == ledger_id),
+        statements.proposals,
+        statements.paths,
     )
 
 
-def _all(store: Readable, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _scan_prefix(store: KeyValueReader, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
     return store.scan(prefix, bytes([prefix[0] + 1]))
 
 
-def _certified(store: Readable) -> Iterator[CheckpointSignature]:
-    for _, value in _all(store, store_keys.CERTIFICATE):
+def _read_certificate_signatures(store: KeyValueReader) -> Iterator[CheckpointSignature]:
+    for _, value in _scan_prefix(store, store_keys.CERTIFICATE):
         try:
-            yield from of_certificate(parse_certificate(value)).checkpoints
+            yield from certificate_statements(parse_certificate(value)).checkpoints
         except Malformed:
             continue
 
 
-class _Own(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A node's own signature as its store keeps it: a SignedCheckpoint."""
+class _StoredSignature(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The stored form of a node's own signature (a SignedCheckpoint)."""
 
     height: Positive
     tree_size: Positive
@@ -209,31 +218,31 @@ class _Own(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=T
     signature: Signature
 
 
-_OWN = msgspec.msgpack.Decoder(_Own)
+_SIGNATURE_DECODER = msgspec.msgpack.Decoder(_StoredSignature)
 
 
-def _own(
-    store: Readable, ledger_id: bytes, signatories: Signatories
+def _read_own_signatures(
+    store: KeyValueReader, ledger_id: bytes, signatories: Signatories
 ) -> Iterator[CheckpointSignature]:
-    """Yield the store's own signatures once under every node's name.
+    """Yield each of the store's own signatures once for every known node.
 
-    A store does not tell which node it belongs to. The later check of signatures drops the wrong
-    names.
+    A store does not record which node it belongs to. Signature verification later discards the
+    wrong attributions.
     """
-    for _, value in _all(store, store_keys.OWN_SIGNATURE):
+    for _, value in _scan_prefix(store, store_keys.OWN_SIGNATURE):
         try:
-            own = _OWN.decode(value)
+            stored = _SIGNATURE_DECODER.decode(value)
         except msgspec.MsgspecError:
             continue
-        checkpoint = Checkpoint(ledger_id, own.height, own.tree_size, own.root)
+        checkpoint = Checkpoint(ledger_id, stored.height, stored.tree_size, stored.root)
         for node_id in signatories:
             yield CheckpointSignature(
-                checkpoint, Cosignature(node_id, own.timestamp_s, own.signature)
+                checkpoint, Cosignature(node_id, stored.timestamp_s, stored.signature)
             )
 
 
-class _Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A Raft entry as a store keeps it: a RaftEntry of docs/reference/format-fields.md."""
+class _StoredEntry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """The stored form of a Raft entry (RaftEntry in docs/reference/format-fields.md)."""
 
     term: Natural
     index: Natural
@@ -254,11 +263,11 @@ class _Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
         )
 
 
-_LOGGED = msgspec.msgpack.Decoder(tuple[_Entry, Hash])
+_ENTRY_DECODER = msgspec.msgpack.Decoder(tuple[_StoredEntry, Hash])
 
 
-class _Shown(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A proposal as a running node shows it: signed values without the entry (formats.md 15)."""
+class _ServedProposal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+    """A proposal as a running node serves it: the signed values without the entry (formats.md 15)."""
 
     proposer: NodeId
     term: Natural
@@ -268,27 +277,30 @@ class _Shown(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     signature: Signature
 
 
-_SHOWN = msgspec.msgpack.Decoder(_Shown)
+_PROPOSAL_DECODER = msgspec.msgpack.Decoder(_ServedProposal)
 
 
-def show_proposal(stored: bytes, before: bytes | None, ledger_id: bytes) -> bytes | None:
-    """Make the proposal that a node shows for a stored Raft entry.
+def encode_served_proposal(stored: bytes, previous: bytes | None, ledger_id: bytes) -> bytes | None:
+    """Encode the proposal that a node serves for a stored Raft entry.
 
-    before: the stored entry of the index before. Returns None if the signed values cannot be
-    computed.
+    Args:
+        previous: The stored entry at the preceding index, if the node has it.
+
+    Returns:
+        The encoded proposal, or None if the signed values cannot be computed.
     """
     try:
-        entry, _ = _LOGGED.decode(stored)
+        entry, _ = _ENTRY_DECODER.decode(stored)
         previous_hash = ledger_id if entry.index == 1 else None
-        if before is not None:
-            previous_hash = _LOGGED.decode(before)[1]
+        if previous is not None:
+            previous_hash = _ENTRY_DECODER.decode(previous)[1]
     except msgspec.MsgspecError:
         return None
     if previous_hash is None:
         return None
     signed = entry.proposal(ledger_id, previous_hash)
     return msgspec.msgpack.encode(
-        _Shown(
+        _ServedProposal(
             signed.node_id,
             signed.term,
             signed.index,
@@ -299,108 +311,112 @@ def show_proposal(stored: bytes, before: bytes | None, ledger_id: bytes) -> byte
     )
 
 
-def parse_shown_proposal(data: bytes, ledger_id: bytes) -> ProposalSignature:
-    """Parse a proposal that a node showed. Checks only its format. Raises Malformed."""
+def parse_served_proposal(data: bytes, ledger_id: bytes) -> ProposalSignature:
+    """Parse a proposal from a node without verifying it. Raises Malformed if it is invalid."""
     try:
-        shown = _SHOWN.decode(data)
+        served = _PROPOSAL_DECODER.decode(data)
     except msgspec.MsgspecError as error:
         raise Malformed("proposal", str(error)) from None
     return ProposalSignature(
         ledger_id,
-        shown.proposer,
-        shown.term,
-        shown.index,
-        shown.previous_hash,
-        shown.digest,
-        shown.signature,
+        served.proposer,
+        served.term,
+        served.index,
+        served.previous_hash,
+        served.digest,
+        served.signature,
     )
 
 
 def _differing_proposals(
-    stores: Sequence[Readable], ledger_id: bytes
+    stores: Sequence[KeyValueReader], ledger_id: bytes
 ) -> Iterator[ProposalSignature]:
-    """Yield proposals at indexes where two logs hold different entries, and next to these."""
+    """Yield the proposals at and next to the indexes where two logs have different entries."""
 
-    def log(number: int) -> Iterator[tuple[bytes, int, bytes]]:
-        for key, value in _all(stores[number], store_keys.ENTRY):
-            yield key, number, value
+    def log(store_index: int) -> Iterator[tuple[bytes, int, bytes]]:
+        for key, value in _scan_prefix(stores[store_index], store_keys.ENTRY):
+            yield key, store_index, value
 
     hashes: dict[int, tuple[int, bytes]] = dict.fromkeys(range(len(stores)), (0, ledger_id))
-    before: list[ProposalSignature] = []
+    previous_proposals: list[ProposalSignature] = []
     count = 0
-    differed = False
+    previous_differs = False
     for _, group in groupby(merge(*map(log, range(len(stores)))), key=lambda entry: entry[0]):
-        here = []
+        proposals = []
         values = set()
-        for _, number, value in group:
+        for _, store_index, value in group:
             values.add(value)
             try:
-                entry, digest = _LOGGED.decode(value)
+                entry, digest = _ENTRY_DECODER.decode(value)
             except msgspec.MsgspecError:
                 continue
-            last, previous_hash = hashes[number]
-            hashes[number] = (entry.index, digest)
+            last, previous_hash = hashes[store_index]
+            hashes[store_index] = (entry.index, digest)
             if last == entry.index - 1:
-                here.append(entry.proposal(ledger_id, previous_hash))
+                proposals.append(entry.proposal(ledger_id, previous_hash))
         differs = len(values) > 1
-        if differs or differed:
-            yield from before
-            yield from here
-            count += len(here) + len(before)
+        if differs or previous_differs:
+            yield from previous_proposals
+            yield from proposals
+            count += len(proposals) + len(previous_proposals)
             if count > PROPOSALS_MAX:
                 return
-            here = []
-        before, differed = here, differs
+            proposals = []
+        previous_proposals, previous_differs = proposals, differs
 
 
-def _evidence(store: Readable, ledger_id: bytes) -> Statements:
-    """Collect the node's evidence against others."""
-    found = Statements()
-    for _, value in _all(store, store_keys.EVIDENCE):
+def _read_evidence(store: KeyValueReader, ledger_id: bytes) -> Statements:
+    """Collect the statements in the evidence that the node has recorded against other nodes."""
+    statements = Statements()
+    for _, value in _scan_prefix(store, store_keys.EVIDENCE):
         try:
-            found += _of_evidence(parse_evidence(value), ledger_id)
+            statements += _evidence_statements(parse_evidence(value), ledger_id)
         except Malformed:
             continue
-    return found
+    return statements
 
 
-def _of_evidence(kept: Evidence, ledger_id: bytes) -> Statements:
-    match kept:
+def _evidence_statements(evidence: Evidence, ledger_id: bytes) -> Statements:
+    match evidence:
         case ProposedTwice() | CommittedReplaced():
             return Statements(
                 proposals=(
-                    _kept_proposal(kept.kept, ledger_id),
-                    _kept_proposal(kept.refused, ledger_id),
+                    _to_proposal_signature(evidence.kept, ledger_id),
+                    _to_proposal_signature(evidence.refused, ledger_id),
                 )
             )
         case SignedTwice():
-            both = (kept.one, kept.other)
-            return Statements(tuple(_kept_checkpoint(kept.node_id, each) for each in both))
+            both = (evidence.one, evidence.other)
+            return Statements(
+                tuple(_to_checkpoint_signature(evidence.node_id, signed) for signed in both)
+            )
         case SignedOther():
-            return Statements((_kept_checkpoint(kept.node_id, kept.theirs),))
+            return Statements((_to_checkpoint_signature(evidence.node_id, evidence.theirs),))
         case CertifiedOther():
-            theirs = parse_certificate(kept.theirs)
-            found = of_certificate(theirs)
-            if kept.our_certificate is not None:
-                found += of_certificate(parse_certificate(kept.our_certificate))
-            if kept.path:
-                path = Path(parse_checkpoint(kept.ours).tree_size, theirs.tree_size, kept.path)
-                found += Statements(paths=(path,))
-            return found
+            theirs = parse_certificate(evidence.theirs)
+            statements = certificate_statements(theirs)
+            if evidence.our_certificate is not None:
+                statements += certificate_statements(parse_certificate(evidence.our_certificate))
+            if evidence.path:
+                path = ConsistencyPath(
+                    parse_checkpoint(evidence.ours).tree_size, theirs.tree_size, evidence.path
+                )
+                statements += Statements(paths=(path,))
+            return statements
 
 
-def _kept_proposal(kept: KeptProposal, ledger_id: bytes) -> ProposalSignature:
+def _to_proposal_signature(stored: KeptProposal, ledger_id: bytes) -> ProposalSignature:
     return ProposalSignature(
         ledger_id,
-        kept.proposer,
-        kept.term,
-        kept.index,
-        kept.previous_hash,
-        sha256(kept.data).digest(),
-        kept.signature,
+        stored.proposer,
+        stored.term,
+        stored.index,
+        stored.previous_hash,
+        sha256(stored.data).digest(),
+        stored.signature,
     )
 
 
-def _kept_checkpoint(node_id: NodeId, kept: SignedText) -> CheckpointSignature:
-    signature = Cosignature(node_id, kept.timestamp_s, kept.signature)
-    return CheckpointSignature(parse_checkpoint(kept.text), signature)
+def _to_checkpoint_signature(node_id: NodeId, stored: SignedText) -> CheckpointSignature:
+    signature = Cosignature(node_id, stored.timestamp_s, stored.signature)
+    return CheckpointSignature(parse_checkpoint(stored.text), signature)

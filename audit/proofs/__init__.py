@@ -1,16 +1,19 @@
-"""Proof files: one statement about a ledger, in a file that anyone with the genesis can check.
+"""Proof files: self-contained proofs of one statement, which anyone with the genesis can verify.
 
-    format   the file: JSON with one accepted spelling for each content
-    build    makes a proof from a store, as of the newest certificate
-    trust    finds the voters that may certify a block, along the voter chain
-    check    checks a proof offline, with formats and contracts, but without `build`
-             timelines  checks that records are all that exist about a grant
+    format        the file format, in canonical JSON
+    build         builds a proof from a store, as of its newest certificate
+    check         verifies a proof offline, independently of `build`
+    trust         follows the voter chain to find who may certify a block
+    timelines     verifies that a grant's timeline is complete
+    omission      verifies that a usage index omits an exchange
+    completeness  builds the proofs that a query result is complete
 
-Trust starts at the genesis, and each link is in the file:
+The chain of trust starts at the genesis, and every link is in the file:
 
     genesis ── voters ──> certificate ── tree ──> block header ── state root ──> state proofs
                                     └── tree ──> record ── items root ──> item
 
-A proof holds as of its certificate, and tells nothing of later times. If the voters have changed
-since genesis, the checker also needs the voter chain, a file that many proofs share.
+A proof is valid as of its certificate, and says nothing about later blocks. If the voters have
+changed since genesis, verification also needs the voter chain, a separate file that many proofs
+share.
 """

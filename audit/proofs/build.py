@@ -1,9 +1,9 @@
-"""Construction of proofs from a store, as of its newest certificate.
+"""Builds proofs from a store, as of its newest certificate.
 
-Leaves, tiles and list items are only added. So a store ahead of the certificate still has those of
-that time. It has only the newest state. If the store is ahead, the blocks up to the certificate are
-executed again in memory. Every proof is checked before it is returned, so a damaged store causes an
-error and never a wrong proof.
+Leaves, tiles and list items are append-only, so a store that is ahead of the certificate still has
+them. It has only the newest state, though, so in that case the blocks up to the certificate are
+replayed in memory. Every proof is verified before it is returned: a corrupt store causes an error,
+never an invalid proof.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from functools import wraps
 from typing import Concatenate, ParamSpec
 
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from audit.proofs.check import check_proof, check_tlog_proof, receipt_lines
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
@@ -22,17 +22,17 @@ from audit.proofs.format import (
     EmergenciesStatement,
     GrantsStatement,
     GrantStatement,
-    HeldGrant,
     IndexesStatement,
-    LeftOutStatement,
+    InvalidProof,
     ListedDataset,
+    ListedGrant,
     ListedIndex,
     ListedUses,
     NodePart,
+    OmissionStatement,
     OtherKey,
     Path,
     Proof,
-    ProofRefused,
     ProofSigner,
     ReceiptsStatement,
     ReceiptStatement,
@@ -44,30 +44,30 @@ from audit.proofs.format import (
     VoterChain,
     VoterChange,
 )
-from audit.proofs.timelines import line_about
-from audit.proofs.trust import Trust
+from audit.proofs.timelines import find_grant_line
+from audit.proofs.trust import TrustRoot
 from audit.usage_index import LeftOut, OpenedTags, ProvenUses
 from audit.verify.replay import Replay
-from audit.verify.segment_reader import with_attached
+from audit.verify.segment_reader import with_attachment
 from contracts.exchanges import Receipt, parse_item, subject_blinding, subject_leaves
-from contracts.grants import Grant, ended, grant
+from contracts.grants import Grant, check_grant_usable, get_grant
 from contracts.state import (
     INDEXES_LIST,
-    acts_list,
+    consumer_grants_list,
     dataset_key,
     datasets_list,
     department_key,
     emergencies_list,
+    grant_events_list,
     grant_key,
     grants_list,
-    held_list,
     index_key,
-    newest_index_key,
+    latest_index_key,
     node_key,
     receipts_list,
 )
 from contracts.state_machine import parse_tip
-from contracts.usage_index import newest_index
+from contracts.usage_index import get_latest_index
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.blocks import BlockHeader, VoterSets, parse_any_leaf, parse_block_header
@@ -75,8 +75,8 @@ from ledger.checkpoints import Certificate, parse_certificate, required_sets, si
 from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
-from ledger.state_tree import StateTree, newest_tree
-from ledger.store_keys import find_header, find_record, place_of
+from ledger.state_tree import StateTree, open_latest_tree
+from ledger.store_keys import find_header, find_record, hash_key
 from ledger.tlog_proofs import TlogProof
 from ledger.tree import (
     EMPTY_LIST,
@@ -92,20 +92,20 @@ from ledger.tree import (
 )
 from ledger.types import HASH_BYTES, Height, LeafIndex, TreeSize
 
-_DAMAGED = "Run `concordat audit verify` on the data directory; it names what is damaged."
+_CORRUPT_REMEDY = "Run `concordat audit verify` on the data directory to find out what is corrupt."
 
 
 class Unprovable(Exception):
-    """There is nothing to prove, or this store cannot prove it. remedy: what to do now."""
+    """The statement is false, or this store cannot prove it. `remedy` tells the user what to do."""
 
-    def __init__(self, text: str, remedy: str) -> None:
-        super().__init__(text)
+    def __init__(self, message: str, remedy: str) -> None:
+        super().__init__(message)
         self.remedy = remedy
 
 
 @dataclass(frozen=True, slots=True)
 class _State:
-    """The state at the certified block. get: reads a value by its key, as contracts do."""
+    """The state at the certified block. `get` reads a value by key, like a contract's view."""
 
     get: Callable[[bytes], bytes | None]
     tree: StateTree
@@ -114,65 +114,74 @@ class _State:
 _Arguments = ParamSpec("_Arguments")
 
 
-def _proof(
-    state: Callable[Concatenate["Prover", _Arguments], Statement],
+def _as_proof(
+    build_statement: Callable[Concatenate["Prover", _Arguments], Statement],
 ) -> Callable[Concatenate["Prover", _Arguments], bytes]:
-    """Turn a method that makes a statement into one that returns its checked proof file."""
+    """Decorate a method that builds a statement so that it returns a verified proof file."""
 
-    @wraps(state)
-    def prove(prover: "Prover", /, *given: _Arguments.args, **named: _Arguments.kwargs) -> bytes:
-        return prover._proved(lambda: state(prover, *given, **named))
+    @wraps(build_statement)
+    def prove(prover: "Prover", /, *args: _Arguments.args, **kwargs: _Arguments.kwargs) -> bytes:
+        return prover._build_proof(lambda: build_statement(prover, *args, **kwargs))
 
     return prove
 
 
 class Prover:
-    """Maker of proofs about one ledger.
+    """Builds proofs about one ledger.
 
-    Public methods return the bytes of a checked proof file. They raise Unprovable with what to do,
-    or Unreadable if the source fails. Ids are 32 bytes.
+    Public methods take 32-byte ids and return the content of a verified proof file. They raise
+    Unprovable if there is no such proof, and SourceUnreadable if the source fails.
     """
 
     def __init__(
         self,
         genesis: GenesisFile,
-        source: Readable,
+        source: KeyValueReader,
         certificate: Certificate | None = None,
         *,
-        names_voters: bool = True,
+        include_departments: bool = True,
         roots: TileRoots | None = None,
     ) -> None:
-        """Raise Unprovable if the source holds another ledger, or none with a certificate.
+        """Choose the certificate that all proofs are based on.
 
-        certificate: of a block in the source, if the caller has a newer one than the source.
-        names_voters: whether the voter chain names the departments of nodes that are not in
-        genesis. For that the ledger is executed again. roots: of the source's full tiles, for
-        several provers: without them each hashes up to 255 tiles a level.
+        Args:
+            certificate: A certificate for a block in the source, if the caller has a newer one than
+                the source does.
+            include_departments: Whether the voter chain proves the departments of nodes that joined
+                after genesis. This requires replaying the ledger.
+            roots: A cache of the roots of the source's full tiles, shared between provers. Without
+                it, each prover hashes up to 255 tiles per level.
+
+        Raises:
+            Unprovable: The source contains a different ledger, or has no certificate.
         """
         self._genesis = genesis
         self._source = source
         self._roots = roots
         if source.get(store_keys.GENESIS_MARK) != genesis.genesis_bytes:
-            raise Unprovable("the store is not this genesis' ledger", "Give the ledger's genesis.")
+            raise Unprovable(
+                "the store does not belong to this genesis file",
+                "Use the genesis file of the store's ledger.",
+            )
         try:
-            tip = parse_tip(self._stored(store_keys.TIP_MARK, "its tip"))
-            self._certificate = certificate or self._newest(tip.height)
+            tip = parse_tip(self._require(store_keys.TIP_MARK, "its tip"))
+            self._certificate = certificate or self._find_newest_certificate(tip.height)
             self._size = TreeSize(self._certificate.tree_size)
-            self._nodes = self._reader(self._size)
+            self._nodes = self._tree_reader(self._size)
         except LedgerError as error:
-            raise Unprovable(str(error), _DAMAGED) from None
-        self._ahead = tip.height > self._certificate.height
-        self._names_voters = names_voters
-        self._known_state: _State | None = None
-        self._known_chain: bytes | None = None
+            raise Unprovable(str(error), _CORRUPT_REMEDY) from None
+        self._is_ahead = tip.height > self._certificate.height
+        self._include_departments = include_departments
+        self._cached_state: _State | None = None
+        self._cached_voter_chain: bytes | None = None
 
     @property
     def certificate(self) -> Certificate:
-        """The certificate on which every proof rests."""
+        """The certificate that all proofs are based on."""
         return self._certificate
 
     def tlog_proof(self, record_id: bytes) -> bytes:
-        """Prove that a record is in the ledger, by a C2SP tlog-proof with the record's leaf."""
+        """Prove that a record is in the ledger, as a C2SP tlog-proof that includes its leaf."""
         try:
             part = self._record_part(record_id)
             data = TlogProof(
@@ -181,63 +190,71 @@ class Prover:
                 self._certificate.to_note(),
                 part.leaf,
             ).to_bytes()
-            check_tlog_proof(data, Trust(self._genesis, self.voters()))
+            check_tlog_proof(data, TrustRoot(self._genesis, self.voter_chain()))
         except LedgerError as error:
-            raise Unprovable(f"the store does not prove it: {error}", _DAMAGED) from None
+            raise Unprovable(
+                f"the store does not yield a valid proof: {error}", _CORRUPT_REMEDY
+            ) from None
         return data
 
-    def voters(self) -> bytes:
-        """Make the ledger's voter chain. Checkers need it once the voters have changed."""
-        if self._known_chain is None:
+    def voter_chain(self) -> bytes:
+        """Build the voter chain file, which verification needs once the voters have changed."""
+        if self._cached_voter_chain is None:
             try:
                 chain = VoterChain(
                     format="concordat/voters/1",
                     ledger_id=self._genesis.ledger_id.hex(),
-                    changes=tuple(self._changes()),
+                    changes=tuple(self._voter_changes()),
                 ).to_json()
-                Trust(self._genesis, chain)
+                TrustRoot(self._genesis, chain)
             except LedgerError as error:
-                raise Unprovable(f"the store does not prove it: {error}", _DAMAGED) from None
-            self._known_chain = chain
-        return self._known_chain
+                raise Unprovable(
+                    f"the store does not yield a valid proof: {error}", _CORRUPT_REMEDY
+                ) from None
+            self._cached_voter_chain = chain
+        return self._cached_voter_chain
 
-    def _proved(self, make: Callable[[], Statement]) -> bytes:
+    def _build_proof(self, build_statement: Callable[[], Statement]) -> bytes:
         certificate = self._certificate
         try:
-            statement = make()
+            statement = build_statement()
             data = Proof(
                 format="concordat/proof/1",
                 ledger_id=certificate.ledger_id.hex(),
                 certificate=self._certificate_part(certificate),
-                block=BlockPart(self._leaf(self._size - 1), self._path(self._size - 1)),
+                block=BlockPart(
+                    self._read_leaf(self._size - 1), self._inclusion_path(self._size - 1)
+                ),
                 statement=statement,
             ).to_json()
             if len(data) > PROOF_BYTES_MAX:
                 raise Unprovable(
                     f"the proof has {len(data)} bytes, at most {PROOF_BYTES_MAX} are allowed",
-                    "Prove its records one by one.",
+                    "Prove its records individually.",
                 )
-            check_proof(data, self._genesis, self.voters())
+            check_proof(data, self._genesis, self.voter_chain())
         except LedgerError as error:
-            raise Unprovable(f"the store does not prove it: {error}", _DAMAGED) from None
+            raise Unprovable(
+                f"the store does not yield a valid proof: {error}", _CORRUPT_REMEDY
+            ) from None
         return data
 
-    # The store.
+    # Reading the store.
 
-    def _stored(self, key: bytes, what: str) -> bytes:
+    def _require(self, key: bytes, description: str) -> bytes:
         value = self._source.get(key)
         if value is None:
-            raise Unprovable(f"the store lacks {what}", _DAMAGED)
+            raise Unprovable(f"the store is missing {description}", _CORRUPT_REMEDY)
         return value
 
-    def _leaf(self, index: int) -> bytes:
-        return self._stored(store_keys.leaf_key(LeafIndex(index)), f"leaf {index}")
+    def _read_leaf(self, index: int) -> bytes:
+        return self._require(store_keys.leaf_key(LeafIndex(index)), f"leaf {index}")
 
-    def _newest(self, height_max: int) -> Certificate:
+    def _find_newest_certificate(self, height_max: int) -> Certificate:
         """Return the newest certificate of a block that the store has executed."""
         stop = store_keys.certificate_key(Height(height_max + 1))
         newest = None
-        for _, value in self._source.scan(self._first_certificate, stop):
+        for _, value in self._source.scan(self._first_certificate_key, stop):
             newest = value
         if newest is None:
             raise Unprovable(
@@ -246,110 +263,118 @@ class Prover:
         return parse_certificate(newest)
 
     @property
-    def _first_certificate(self) -> bytes:
+    def _first_certificate_key(self) -> bytes:
         return store_keys.certificate_key(Height(self._genesis.genesis.height + 1))
 
-    def _reader(self, size: TreeSize) -> NodeReader:
+    def _tree_reader(self, size: TreeSize) -> NodeReader:
         return node_reader(
             size,
-            leaf=self._leaf,
-            tile=lambda level, index: self._stored(
+            leaf=self._read_leaf,
+            tile=lambda level, index: self._require(
                 store_keys.tile_key(level=level, index=index), f"tile {level}/{index}"
             ),
             roots=self._roots,
         )
 
-    def _path(self, index: int) -> Path:
+    def _inclusion_path(self, index: int) -> Path:
         proof = inclusion_proof(self._nodes, leaf_index=LeafIndex(index), tree_size=self._size)
         return b"".join(proof)
 
-    def _state(self) -> _State:
-        if self._known_state is None:
-            self._known_state = self._replayed(self._size) if self._ahead else self._newest_state()
-        return self._known_state
+    def _get_state(self) -> _State:
+        if self._cached_state is None:
+            self._cached_state = (
+                self._replay_state(self._size) if self._is_ahead else self._newest_state()
+            )
+        return self._cached_state
 
     def _newest_state(self) -> _State:
         source = self._source
         return _State(
             get=lambda key: source.get(store_keys.state_key(key)),
-            tree=newest_tree(source.get, Height(self._certificate.height)),
+            tree=open_latest_tree(source.get, Height(self._certificate.height)),
         )
 
-    def _replayed(self, size: int) -> _State:
-        """Compute the state after `size` leaves. Signatures are not checked again."""
+    def _replay_state(self, size: int) -> _State:
+        """Compute the state after `size` leaves, without verifying signatures."""
         replay = Replay(self._genesis, derive=False)
         records: list[Record] = []
         for index in range(size):
-            leaf = parse_any_leaf(self._leaf(index))
+            leaf = parse_any_leaf(self._read_leaf(index))
             if isinstance(leaf, BlockHeader):
                 replay.execute(leaf, records)
                 records = []
                 continue
-            record = parse_leaf(self._leaf(index))
+            record = parse_leaf(self._read_leaf(index))
             attached = self._source.get(store_keys.attached_key(LeafIndex(index)))
-            records.append(record if attached is None else with_attached(record, attached))
+            records.append(record if attached is None else with_attachment(record, attached))
         return _State(replay.state.get, StateTree(replay.pages.get))
 
-    # Voters.
+    # The voter chain.
 
     def _header_index(self, height: int) -> LeafIndex:
         index = find_header(self._source.get, height)
         if index is None:
-            raise Unprovable(f"the store lacks block {height}", _DAMAGED)
+            raise Unprovable(f"the store is missing block {height}", _CORRUPT_REMEDY)
         return index
 
-    def _header(self, height: int) -> BlockHeader:
-        return parse_block_header(self._leaf(self._header_index(height)))
+    def _read_header(self, height: int) -> BlockHeader:
+        return parse_block_header(self._read_leaf(self._header_index(height)))
 
     def _voters_before(self, height: int) -> VoterSets:
         if height == self._genesis.genesis.height + 1:
             return VoterSets(self._genesis.genesis.voters)
-        return self._header(height - 1).voters
+        return self._read_header(height - 1).voters
 
-    def _changes(self) -> Iterator[VoterChange]:
-        """Yield every change of the voters. The block of each has kept its certificate."""
-        known = {
+    def _voter_changes(self) -> Iterator[VoterChange]:
+        """Yield every voter change. Stores retain the certificates of such blocks."""
+        known_nodes = {
             node.node_id for entry in self._genesis.genesis.departments for node in entry.nodes
         }
         stop = store_keys.certificate_key(Height(self._certificate.height + 1))
-        for _, value in self._source.scan(self._first_certificate, stop):
+        for _, value in self._source.scan(self._first_certificate_key, stop):
             certificate = parse_certificate(value)
-            header = self._header(certificate.height)
+            header = self._read_header(certificate.height)
             if header.voters == self._voters_before(header.height):
                 continue
             size = TreeSize(certificate.tree_size)
             proof = inclusion_proof(
-                self._reader(size), leaf_index=LeafIndex(size - 1), tree_size=size
+                self._tree_reader(size), leaf_index=LeafIndex(size - 1), tree_size=size
             )
-            new = sorted({each for voters in header.voters.sets() for each in voters} - known)
-            new = new if self._names_voters else []
-            known.update(new)
-            state = self._replayed(size) if new else None
+            new_nodes = sorted(
+                {voter for voters in header.voters.sets() for voter in voters} - known_nodes
+            )
+            new_nodes = new_nodes if self._include_departments else []
+            known_nodes.update(new_nodes)
+            state = self._replay_state(size) if new_nodes else None
             yield VoterChange(
                 certificate=self._certificate_part(certificate),
-                block=BlockPart(self._leaf(size - 1), b"".join(proof)),
+                block=BlockPart(self._read_leaf(size - 1), b"".join(proof)),
                 nodes=tuple(
                     NodePart(node_id.hex(), _state_part(state, node_key(node_id)))
-                    for node_id in new
+                    for node_id in new_nodes
                     if state is not None
                 ),
             )
 
     def _certificate_part(self, certificate: Certificate) -> CertificatePart:
-        """Choose only as many of the certificate's signatures as are needed, for a small file."""
+        """Encode a certificate with only as many signatures as its quorums need, to save space."""
         sets = required_sets(
-            self._voters_before(certificate.height), self._header(certificate.height).voters
+            self._voters_before(certificate.height), self._read_header(certificate.height).voters
         )
-        lying = self._genesis.genesis.lying_voters
-        missing = [signatures_needed(len(voters), lying_voters=lying) for voters in sets]
+        byzantine_voters = self._genesis.genesis.byzantine_voters
+        missing = [
+            signatures_needed(len(voters), byzantine_voters=byzantine_voters) for voters in sets
+        ]
         chosen = []
         for entry in certificate.signers:
-            counts = [
-                left > 0 and entry.node_id in voters
-                for left, voters in zip(missing, sets, strict=True)
+            contributes = [
+                remaining > 0 and entry.node_id in voters
+                for remaining, voters in zip(missing, sets, strict=True)
             ]
-            if any(counts):
-                missing = [left - hit for left, hit in zip(missing, counts, strict=True)]
+            if any(contributes):
+                missing = [
+                    remaining - hit for remaining, hit in zip(missing, contributes, strict=True)
+                ]
                 chosen.append(ProofSigner(entry.node_id.hex(), entry.timestamp_s, entry.signature))
         return CertificatePart(
             height=certificate.height,
@@ -361,139 +386,146 @@ class Prover:
     # Parts of a proof.
 
     def _state_part(self, key: bytes) -> StatePart:
-        return _state_part(self._state(), key)
+        return _state_part(self._get_state(), key)
 
-    def _grant(self, grant_id: bytes) -> Grant:
-        value = grant(self._state(), grant_id)
+    def _get_grant(self, grant_id: bytes) -> Grant:
+        value = get_grant(self._get_state(), grant_id)
         if value is None:
             raise Unprovable(
                 f"there is no grant {grant_id.hex()} at height {self._certificate.height}",
-                "Compare the id; a new grant is provable once it is certified.",
+                "Check the id. A new grant can be proved once it is certified.",
             )
         return value
 
     def _grant_part(self, grant_id: bytes) -> StatePart:
-        return self._state_part(grant_key(self._grant(grant_id).grant_id))
+        return self._state_part(grant_key(self._get_grant(grant_id).grant_id))
 
     def _record_part(self, record_id: bytes) -> RecordPart:
-        place = find_record(self._source.get, record_id)
-        if place is None or place.leaf_index >= self._size:
+        location = find_record(self._source.get, record_id)
+        if location is None or location.leaf_index >= self._size:
             raise Unprovable(
                 f"there is no record {record_id.hex()} up to height {self._certificate.height}",
-                "Compare the id; a new record is provable once it is certified.",
+                "Check the id. A new record can be proved once it is certified.",
             )
-        index = place.leaf_index
-        return RecordPart(self._leaf(index), index, self._path(index))
+        index = location.leaf_index
+        return RecordPart(self._read_leaf(index), index, self._inclusion_path(index))
 
     # Statements.
 
-    @_proof
+    @_as_proof
     def record(self, record_id: bytes) -> RecordStatement:
         """Prove that a record is in the ledger."""
         return RecordStatement(self._record_part(record_id))
 
-    @_proof
+    @_as_proof
     def grant(self, grant_id: bytes) -> GrantStatement:
         """Prove a grant's terms and status."""
         return GrantStatement(grant_id.hex(), self._grant_part(grant_id))
 
-    @_proof
+    @_as_proof
     def receipt(self, exchange_id: bytes, record_id: bytes | None = None) -> ReceiptStatement:
-        """Prove that an exchange has a receipt. If there are several, the first one is taken.
+        """Prove that an exchange has a receipt. If it has several, the first is used.
 
-        record_id: the record that holds it. Without it, all attachments of the ledger are searched.
+        Args:
+            record_id: The record that contains the receipt. Without it, all of the ledger's
+                attachments are searched.
         """
         if record_id is None:
             stop = store_keys.attached_key(LeafIndex(self._size))
             pairs = self._source.scan(store_keys.ATTACHED, stop)
         else:
-            place = store_keys.attached_key(LeafIndex(self._record_part(record_id).leaf_index))
-            found_here = self._source.get(place)
-            pairs = iter(() if found_here is None else ((place, found_here),))
+            attachment_key = store_keys.attached_key(
+                LeafIndex(self._record_part(record_id).leaf_index)
+            )
+            attachment = self._source.get(attachment_key)
+            pairs = iter(() if attachment is None else ((attachment_key, attachment),))
         for key, data in pairs:
             if exchange_id not in data:
                 continue
             index = store_keys.read_number(key[1:])
-            record = parse_leaf(self._leaf(index))
+            record = parse_leaf(self._read_leaf(index))
             if record.header.kind != "exchange.receipts":
                 continue
-            found = self._item(exchange_id, record, parse_items(data))
-            if found is not None:
-                return found
+            statement = self._find_receipt(exchange_id, record, parse_items(data))
+            if statement is not None:
+                return statement
         raise Unprovable(
-            f"the store holds no receipt of exchange {exchange_id.hex()} up to height "
+            f"the store contains no receipt for exchange {exchange_id.hex()} up to height "
             f"{self._certificate.height}",
             "Check the id, or try another department's copy of the ledger.",
         )
 
-    def _item(
+    def _find_receipt(
         self, exchange_id: bytes, record: Record, items: tuple[bytes, ...]
     ) -> ReceiptStatement | None:
-        """Find the exchange's receipt among one record's items. Returns None if it is not there."""
+        """Find the exchange's receipt among one record's items, or return None."""
         start = 0
-        for number, line in enumerate(receipt_lines(record)):
-            part = items[start : start + line.count]
+        for position, line in enumerate(receipt_lines(record)):
+            line_items = items[start : start + line.count]
             start += line.count
-            for place, data in enumerate(part):
+            for item_index, data in enumerate(line_items):
                 item = parse_item(data)
                 if not isinstance(item, Receipt) or item.exchange_id != exchange_id:
                     continue
                 return ReceiptStatement(
                     item=data,
-                    line=number,
-                    item_index=place,
-                    path=_path_within(part, place),
+                    line=position,
+                    item_index=item_index,
+                    path=_item_inclusion_path(line_items, item_index),
                     record=self._record_part(record.record_id),
                 )
         return None
 
-    def _list(self, key: bytes) -> list[bytes]:
-        """Return the items of a growing list as of the certificate, in order."""
-        value = self._state().get(key)
-        return self._items(key, EMPTY_LIST if value is None else parse_list_head(value))
+    def _read_list(self, key: bytes) -> list[bytes]:
+        """Return the items of an append-only list as of the certificate, in order."""
+        value = self._get_state().get(key)
+        return self._read_list_items(key, EMPTY_LIST if value is None else parse_list_head(value))
 
-    def _items(self, key: bytes, head: ListHead) -> list[bytes]:
-        list_place = place_of(key)
+    def _read_list_items(self, key: bytes, head: ListHead) -> list[bytes]:
+        list_key_hash = hash_key(key)
         return [
-            self._stored(
-                store_keys.list_item_key(list_place, number=number), f"item {number} of a list"
+            self._require(
+                store_keys.list_item_key(list_key_hash, number=position),
+                f"item {position} of a list",
             )
-            for number in range(head.count)
+            for position in range(head.count)
         ]
 
-    def _member_part(self, department: str) -> StatePart:
-        if self._state().get(department_key(department)) is None:
+    def _department_part(self, department: str) -> StatePart:
+        if self._get_state().get(department_key(department)) is None:
             raise Unprovable(
-                f"{department} is no department of this ledger", "Check the short name."
+                f"{department} is not a department of this ledger",
+                "Check the department's short name.",
             )
         return self._state_part(department_key(department))
 
-    def _offered_part(self, publisher: str, dataset: str) -> StatePart:
-        if self._state().get(dataset_key(publisher, dataset)) is None:
+    def _dataset_part(self, publisher: str, dataset: str) -> StatePart:
+        if self._get_state().get(dataset_key(publisher, dataset)) is None:
             raise Unprovable(
-                f"there is no dataset {publisher}/{dataset}", "`concordat dataset list` shows all."
+                f"there is no dataset {publisher}/{dataset}",
+                "`concordat dataset list` shows all datasets.",
             )
         return self._state_part(dataset_key(publisher, dataset))
 
-    @_proof
+    @_as_proof
     def absence(self, consumer: str, publisher: str, dataset: str) -> AbsenceStatement:
         """Prove that no grant lets the consumer read the dataset at the certified block's time."""
-        state = self._state()
-        member = self._member_part(consumer)
-        offered = self._offered_part(publisher, dataset)
+        state = self._get_state()
+        department_part = self._department_part(consumer)
+        dataset_part = self._dataset_part(publisher, dataset)
         if consumer == publisher:
             raise Unprovable(
                 f"{consumer} publishes {publisher}/{dataset} and needs no grant to read it",
-                "Name another consumer.",
+                "Specify a different consumer.",
             )
-        held = held_list(consumer, publisher, dataset)
-        ids = self._list(held)
-        header = parse_block_header(self._leaf(self._size - 1))
+        list_key = consumer_grants_list(consumer, publisher, dataset)
+        ids = self._read_list(list_key)
+        header = parse_block_header(self._read_leaf(self._size - 1))
         for grant_id in ids:
-            value = grant(state, grant_id)
+            value = get_grant(state, grant_id)
             if value is None:
-                raise Malformed("state", f"grant {grant_id.hex()} is listed and not there")
-            if ended(state, value, time_ms=header.time_ms) is None:
+                raise Malformed("state", f"grant {grant_id.hex()} is listed but missing")
+            if check_grant_usable(state, value, time_ms=header.time_ms) is None:
                 raise Unprovable(
                     f"grant {grant_id.hex()} lets {consumer} read {publisher}/{dataset}",
                     f"Prove that grant instead: `concordat audit prove grant {grant_id.hex()}`.",
@@ -502,37 +534,39 @@ class Prover:
             consumer=consumer,
             publisher=publisher,
             dataset=dataset,
-            consumer_state=member,
+            consumer_state=department_part,
             publisher_state=self._state_part(department_key(publisher)),
-            offered=offered,
-            held=self._state_part(held),
-            grants=tuple(HeldGrant(grant_id.hex(), self._grant_part(grant_id)) for grant_id in ids),
+            dataset_state=dataset_part,
+            head=self._state_part(list_key),
+            grants=tuple(
+                ListedGrant(grant_id.hex(), self._grant_part(grant_id)) for grant_id in ids
+            ),
         )
 
-    @_proof
+    @_as_proof
     def grants(self, publisher: str, dataset: str) -> GrantsStatement:
         """Prove the complete list of a dataset's grants."""
         key = grants_list(publisher, dataset)
         return GrantsStatement(
             publisher=publisher,
             dataset=dataset,
-            offered=self._offered_part(publisher, dataset),
+            dataset_state=self._dataset_part(publisher, dataset),
             head=self._state_part(key),
             grants=tuple(
-                HeldGrant(grant_id.hex(), self._grant_part(grant_id))
-                for grant_id in self._list(key)
+                ListedGrant(grant_id.hex(), self._grant_part(grant_id))
+                for grant_id in self._read_list(key)
             ),
         )
 
-    @_proof
+    @_as_proof
     def datasets(self, department: str) -> DatasetsStatement:
         """Prove the complete list of a department's datasets."""
-        member = self._member_part(department)
+        department_part = self._department_part(department)
         key = datasets_list(department)
-        names = [item.decode("ascii") for item in self._list(key)]
+        names = [item.decode("ascii") for item in self._read_list(key)]
         return DatasetsStatement(
             department=department,
-            member=member,
+            department_state=department_part,
             head=self._state_part(key),
             datasets=tuple(
                 ListedDataset(name, self._state_part(dataset_key(department, name)))
@@ -540,133 +574,141 @@ class Prover:
             ),
         )
 
-    @_proof
+    @_as_proof
     def receipts(self, grant_id: bytes) -> ReceiptsStatement:
         """Prove the complete list of a grant's receipts."""
-        items = self._items(receipts_list(grant_id), self._grant(grant_id).receipts)
+        items = self._read_list_items(receipts_list(grant_id), self._get_grant(grant_id).receipts)
         return ReceiptsStatement(
             grant_id=grant_id.hex(),
             state=self._grant_part(grant_id),
             records=tuple(self._record_part(item[:32]) for item in items),
         )
 
-    @_proof
+    @_as_proof
     def timeline(self, grant_id: bytes) -> TimelineStatement:
         """Prove the complete list of records about a grant."""
-        value = self._grant(grant_id)
-        acted = frozenset(self._items(acts_list(grant_id), value.acts))
+        value = self._get_grant(grant_id)
+        event_ids = frozenset(self._read_list_items(grant_events_list(grant_id), value.events))
         return TimelineStatement(
             grant_id=grant_id.hex(),
             state=self._grant_part(grant_id),
-            records=tuple(self._about(value, acted)),
+            records=tuple(self._timeline_records(value, event_ids)),
         )
 
-    def _about(self, value: Grant, acted: frozenset[bytes]) -> Iterator[RecordPart]:
-        """Yield the records of a grant's timeline. acted: ids of those on its list of acts."""
-        asked = self._record_part(value.grant_id)
-        yield asked
-        for index in range(asked.leaf_index + 1, self._size):
-            data = self._leaf(index)
+    def _timeline_records(self, value: Grant, event_ids: frozenset[bytes]) -> Iterator[RecordPart]:
+        """Yield the records of a grant's timeline, given the record ids in its list of events."""
+        request_part = self._record_part(value.grant_id)
+        yield request_part
+        for index in range(request_part.leaf_index + 1, self._size):
+            data = self._read_leaf(index)
             if value.grant_id not in data or isinstance(parse_any_leaf(data), BlockHeader):
                 continue
             record = parse_leaf(data)
             if record.header.kind.startswith("exchange."):
                 try:
-                    line_about(value, record)
-                except ProofRefused:
+                    find_grant_line(value, record)
+                except InvalidProof:
                     continue
-            elif record.record_id not in acted:
+            elif record.record_id not in event_ids:
                 continue
-            yield RecordPart(data, index, self._path(index))
+            yield RecordPart(data, index, self._inclusion_path(index))
 
-    @_proof
+    @_as_proof
     def emergencies(self) -> EmergenciesStatement:
         """Prove the complete list of grants that began as an emergency."""
         return EmergenciesStatement(
             head=self._state_part(emergencies_list()),
             grants=tuple(
-                HeldGrant(grant_id.hex(), self._grant_part(grant_id))
-                for grant_id in self._list(emergencies_list())
+                ListedGrant(grant_id.hex(), self._grant_part(grant_id))
+                for grant_id in self._read_list(emergencies_list())
             ),
         )
 
-    @_proof
+    @_as_proof
     def indexes(self, until_ms: Mapping[str, int]) -> IndexesStatement:
-        """Prove the complete list of departments with an index of uses, and one index of each.
+        """Prove the complete list of departments with a usage index, and one index of each.
 
-        until_ms: of the index by department. Of all others it is the newest one.
+        Args:
+            until_ms: The end time of the index to prove, by department. The default is each
+                department's newest index.
         """
-        found = []
-        for provider in (item.decode("ascii") for item in self._list(INDEXES_LIST)):
-            newest = newest_index(self._state(), provider)
-            assert newest is not None, "a listed department has published one"
+        indexes = []
+        for provider in (item.decode("ascii") for item in self._read_list(INDEXES_LIST)):
+            newest = get_latest_index(self._get_state(), provider)
+            assert newest is not None, "every listed department has published an index"
             at_ms = until_ms.get(provider, newest.index.until_ms)
             state = self._state_part(index_key(provider, at_ms))
-            part = self._state_part(newest_index_key(provider))
-            found.append(ListedIndex(provider, at_ms, state, part))
-        return IndexesStatement(self._state_part(INDEXES_LIST), tuple(found))
+            part = self._state_part(latest_index_key(provider))
+            indexes.append(ListedIndex(provider, at_ms, state, part))
+        return IndexesStatement(self._state_part(INDEXES_LIST), tuple(indexes))
 
-    @_proof
-    def left_out(
+    @_as_proof
+    def omission(
         self, provider: str, until_ms: int, missing: LeftOut, opened: OpenedTags
-    ) -> LeftOutStatement:
-        """Prove that a provider's index of uses lacks a use. opened: the tags of its receipt."""
+    ) -> OmissionStatement:
+        """Prove that a provider's usage index omits an exchange.
+
+        Args:
+            opened: The opened subject tags of the exchange's receipt.
+        """
         part = self._record_part(missing.use[:32])
         record, index = parse_leaf(part.leaf), part.leaf_index
-        attached = self._stored(store_keys.attached_key(LeafIndex(index)), f"items of leaf {index}")
+        attached = self._require(
+            store_keys.attached_key(LeafIndex(index)), f"items of leaf {index}"
+        )
         items = parse_items(attached)
         receipt = parse_item(items[int.from_bytes(missing.use[32:], "big")])
-        found = None
+        receipt_statement = None
         if isinstance(receipt, Receipt):
-            found = self._item(receipt.exchange_id, record, items)
-        if not isinstance(receipt, Receipt) or found is None:
-            raise Malformed("items", "there is no receipt at this place")
-        place = find_record(self._source.get, record.record_id)
-        assert place is not None, "its part is proved"
-        header = self._header_index(place.height)
+            receipt_statement = self._find_receipt(receipt.exchange_id, record, items)
+        if not isinstance(receipt, Receipt) or receipt_statement is None:
+            raise Malformed("items", "the item at this index is not a receipt")
+        location = find_record(self._source.get, record.record_id)
+        assert location is not None, "the record was found above"
+        header = self._header_index(location.height)
         tag = missing.tagged.key[HASH_BYTES:]
         if tag not in opened.tags:
-            raise Malformed("tags", "the receipt is not about this one")
+            raise Malformed("tags", "the receipt does not contain this subject tag")
         leaf = sorted(opened.tags).index(tag)
         leaves = subject_leaves(
             record.header.ledger_id, opened.blinding, opened.tags, count=receipt.subjects
         )
-        return LeftOutStatement(
+        return OmissionStatement(
             provider=provider,
             until_ms=until_ms,
             index=self._state_part(index_key(provider, until_ms)),
-            grant=self._grant_part(receipt_lines(record)[found.line].grant_id),
-            receipt=found,
-            block=BlockPart(self._leaf(header), self._path(header)),
+            grant=self._grant_part(receipt_lines(record)[receipt_statement.line].grant_id),
+            receipt=receipt_statement,
+            block=BlockPart(self._read_leaf(header), self._inclusion_path(header)),
             tag=tag,
             leaf=leaf,
             blinding=subject_blinding(opened.blinding, leaf),
-            leaf_path=_path_within(tuple(leaves), leaf),
-            tagged=_listed_uses(missing.tagged),
-            untagged=_listed_uses(missing.untagged),
+            leaf_path=_item_inclusion_path(tuple(leaves), leaf),
+            tagged=_index_entries_part(missing.tagged),
+            untagged=_index_entries_part(missing.untagged),
         )
 
 
 def _state_part(state: _State, key: bytes) -> StatePart:
     proof = state.tree.prove(key)
-    other = None if proof.other is None else OtherKey(proof.other.place, proof.other.value_hash)
+    other = None if proof.other is None else OtherKey(proof.other.key_hash, proof.other.value_hash)
     return StatePart(state.get(key), b"".join(proof.siblings), other)
 
 
-def _listed_uses(shown: ProvenUses) -> ListedUses:
-    other = shown.proof.other
+def _index_entries_part(proven: ProvenUses) -> ListedUses:
+    other = proven.proof.other
     return ListedUses(
-        b"".join(shown.uses),
-        b"".join(shown.proof.siblings),
-        None if other is None else OtherKey(other.place, other.value_hash),
+        b"".join(proven.uses),
+        b"".join(proven.proof.siblings),
+        None if other is None else OtherKey(other.key_hash, other.value_hash),
     )
 
 
-def _path_within(items: tuple[bytes, ...], index: int) -> Path:
-    """Make an item's inclusion proof under the RFC 6962 root over `items`."""
+def _item_inclusion_path(items: tuple[bytes, ...], index: int) -> Path:
+    """Build an item's inclusion proof in the RFC 6962 tree over `items`."""
     hashes = [leaf_hash(item) for item in items]
     proof = inclusion_proof(
-        lambda level, place: root_of(hashes[place << level : (place + 1) << level]),
+        lambda level, position: root_of(hashes[position << level : (position + 1) << level]),
         leaf_index=LeafIndex(index),
         tree_size=TreeSize(len(items)),
     )

@@ -1,15 +1,15 @@
-"""Check of a proof file: pure, offline, with trust in the genesis alone.
+"""Offline verification of proof files, trusting only the genesis. Performs no I/O.
 
-    1  genesis      every founder signed it; keys and settings are within the rules
-    2  voters       each change of voters since is certified (`audit.proofs.trust`)
-    3  ledger       the proof is about this genesis' ledger
-    4  block        its header is the certified tree's last leaf, so its state root counts
-    5  certificate  enough of the voters signed the checkpoint
-    6  statement    its records lead to the tree's root, its state values to the state root
+    1  genesis      every founder signed it, and its keys and settings are valid
+    2  voters       every later voter change is certified (`audit.proofs.trust`)
+    3  ledger       the proof is about the ledger of this genesis
+    4  block        its header is the certified tree's last leaf, which certifies its state root
+    5  certificate  a quorum of the voters signed the checkpoint
+    6  statement    its records hash to the tree root, and its state values to the state root
 
-Records are also checked against their authors' signatures. The voters vouch that a key was its
-department's, and that the contracts accepted a record. `concordat audit verify` proves both from
-the whole ledger.
+The authors' signatures on records are verified too. The voters are trusted on two points: that a
+key belonged to its department, and that the contracts accepted a record. `concordat audit verify`
+checks both from the whole ledger.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,9 +26,9 @@ from audit.proofs.format import (
     GrantsStatement,
     GrantStatement,
     IndexesStatement,
-    LeftOutStatement,
+    InvalidProof,
+    OmissionStatement,
     Proof,
-    ProofRefused,
     ReceiptsStatement,
     ReceiptStatement,
     RecordPart,
@@ -37,24 +37,24 @@ from audit.proofs.format import (
     TimelineStatement,
     parse_proof,
 )
-from audit.proofs.omission import check_covered, check_lacks
+from audit.proofs.omission import check_covered, check_omitted
 from audit.proofs.timelines import check_timeline
-from audit.proofs.trust import Trust, state_value
-from contracts.catalogue import dataset
+from audit.proofs.trust import TrustRoot, verify_state_value
+from contracts.catalogue import get_dataset
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, parse_item
-from contracts.grants import Grant, ended, parse_grant
-from contracts.refusals import moment
+from contracts.grants import Grant, check_grant_usable, parse_grant
+from contracts.refusals import format_time
 from contracts.state import (
     INDEXES_LIST,
+    consumer_grants_list,
     dataset_key,
     datasets_list,
     department_key,
     emergencies_list,
     grant_key,
     grants_list,
-    held_list,
     index_key,
-    newest_index_key,
+    latest_index_key,
 )
 from contracts.usage_index import parse_index
 from ledger.blocks import BlockHeader, parse_block_header
@@ -66,7 +66,7 @@ from ledger.proofs import check_inclusion
 from ledger.records import HEADER_BYTES_MAX, Record, parse_leaf
 from ledger.signatures import verify
 from ledger.tlog_proofs import parse_tlog_proof
-from ledger.tree import EMPTY_LIST, ListHead, hashes_of, leaf_hash, parse_list_head, rebuilds
+from ledger.tree import EMPTY_LIST, ListHead, hashes_of, leaf_hash, matches_head, parse_list_head
 from ledger.types import LeafIndex, TreeSize
 
 RECEIPTS_BODY: Decoder[Receipts] = Decoder(Receipts, what="receipts", bytes_max=HEADER_BYTES_MAX)
@@ -74,12 +74,15 @@ RECEIPTS_BODY: Decoder[Receipts] = Decoder(Receipts, what="receipts", bytes_max=
 
 
 @dataclass(frozen=True, slots=True)
-class Proved:
-    """The facts that a proof shows, as of `checkpoint`.
+class VerifiedProof:
+    """What a verified proof establishes, as of `checkpoint`.
 
-    time_ms: of the certified block, Unix time. signers: departments whose nodes signed the
-    checkpoint. voters: how many nodes may sign it. words: the statement in sentences, one line
-    each. facts: the same for programs, as JSON values.
+    Attributes:
+        time_ms: The Unix time of the certified block.
+        signers: The departments whose nodes signed the checkpoint.
+        voters: The number of nodes that were eligible to sign it.
+        sentences: The statement in plain English, one line per sentence.
+        facts: The statement as JSON values.
     """
 
     ledger_id: bytes
@@ -89,96 +92,106 @@ class Proved:
     signers: tuple[str, ...]
     voters: int
     kind: str
-    words: tuple[str, ...]
+    sentences: tuple[str, ...]
     facts: dict[str, Any]
 
 
-def check_proof(data: bytes, genesis: GenesisFile, voters: bytes | None = None) -> Proved:
-    """Return what the proof file `data` proves. Raises ProofRefused if it proves nothing.
+def check_proof(data: bytes, genesis: GenesisFile, voters: bytes | None = None) -> VerifiedProof:
+    """Verify a proof file, and return what it proves.
 
-    voters: the file of the ledger's voter chain, needed once the voters have changed. The proof may
-    also be of a ledger that the genesis' one continues, up to where that one ended.
+    The proof may also be about a predecessor ledger, up to the height where its successor starts.
+
+    Args:
+        voters: The content of the voter chain file, required once the voters have changed.
+
+    Raises:
+        InvalidProof: The file does not prove its statement.
     """
     proof = parse_proof(data)
-    for before, after in pairwise(genesis.lineage):
-        if proof.ledger_id == before.ledger_id.hex():
-            if proof.certificate.height > after.genesis.height:
-                raise ProofRefused(
+    for predecessor, successor in pairwise(genesis.lineage):
+        if proof.ledger_id == predecessor.ledger_id.hex():
+            if proof.certificate.height > successor.genesis.height:
+                raise InvalidProof(
                     "proof file",
-                    f"another ledger continues this one from height {after.genesis.height}, and "
-                    f"the proof rests on block {proof.certificate.height}",
-                    remedy="Ask a node of the present ledger for a new proof.",
+                    f"a successor ledger starts at height {successor.genesis.height}, but the "
+                    f"proof is based on block {proof.certificate.height}",
+                    remedy="Get a new proof from a node of the current ledger.",
                 )
-            Trust(genesis)
-            genesis = before
+            TrustRoot(genesis)
+            genesis = predecessor
             break
-    trust = Trust(genesis, voters)
+    trust = TrustRoot(genesis, voters)
     try:
-        return _check(proof, trust)
+        return _verify_proof(proof, trust)
     except LedgerError as error:
-        raise ProofRefused(error.what, error.why, remedy=error.remedy) from None
+        raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
 
 
-def _check(proof: Proof, trust: Trust) -> Proved:
+def _verify_proof(proof: Proof, trust: TrustRoot) -> VerifiedProof:
     genesis = trust.genesis
     if proof.ledger_id != genesis.ledger_id.hex():
-        raise ProofRefused(
+        raise InvalidProof(
             "proof file",
-            "it is about another ledger than this genesis'",
-            remedy="Give the genesis of the ledger that it is about; compare the fingerprint.",
+            "it is about a ledger that does not belong to this genesis file",
+            remedy="Use that ledger's genesis file, and confirm its fingerprint.",
         )
-    found = trust.certified(proof.certificate, proof.block)
-    certificate = found.certificate
-    certified = _Certified(certificate.checkpoint, found.header, trust.ledger_ids)
-    words, facts = _CHECKS[type(proof.statement)](proof.statement, certified)
-    return Proved(
+    block = trust.verify_block(proof.certificate, proof.block)
+    certificate = block.certificate
+    certified = _CertifiedView(certificate.checkpoint, block.header, trust.ledger_ids)
+    sentences, facts = _VERIFIERS[type(proof.statement)](proof.statement, certified)
+    return VerifiedProof(
         ledger_id=genesis.ledger_id,
         fingerprint=genesis.fingerprint,
         checkpoint=certificate.checkpoint,
         time_ms=certified.header.time_ms,
-        signers=tuple(sorted(trust.owner(entry.node_id) for entry in certificate.signers)),
-        voters=found.voters,
+        signers=tuple(sorted(trust.department_of(entry.node_id) for entry in certificate.signers)),
+        voters=block.voters,
         kind=str(proof.statement.__struct_config__.tag),
-        words=tuple(" ".join(sentence.split()) for sentence in words),
+        sentences=tuple(" ".join(sentence.split()) for sentence in sentences),
         facts=facts,
     )
 
 
-def check_tlog_proof(data: bytes, trust: Trust) -> Proved:
-    """Check a C2SP tlog-proof of a record. Its `extra` must be the record's leaf.
+def check_tlog_proof(data: bytes, trust: TrustRoot) -> VerifiedProof:
+    """Verify a C2SP tlog-proof of a record, whose `extra` field must be the record's leaf.
 
-    Raises ProofRefused. The file has no block header and so no block time: time_ms is the median
-    of the signers' clocks.
+    The file has no block header, so the result's `time_ms` is the median of the signers'
+    timestamps.
+
+    Raises:
+        InvalidProof: The file does not prove that the record is in the ledger.
     """
     try:
         proof = parse_tlog_proof(data)
         if proof.extra is None:
-            raise ProofRefused("tlog-proof", "it does not hold the record's leaf as `extra`")
+            raise InvalidProof("tlog-proof", "it does not contain the record's leaf as `extra`")
         certificate = certificate_from_note(proof.note)
         if certificate.to_note() != proof.note:
-            raise ProofRefused("tlog-proof", "its note has other signatures than nodes'")
-        voters = trust.vouched(certificate)
+            raise InvalidProof("tlog-proof", "its note has signatures that are not from nodes")
+        voters = trust.verify_certificate(certificate)
         part = RecordPart(proof.extra, proof.index, b"".join(proof.path))
-        words, facts = _record_in(certificate.checkpoint, part, trust.ledger_ids)
+        sentences, facts = _verify_and_describe_record(
+            certificate.checkpoint, part, trust.ledger_ids
+        )
     except LedgerError as error:
-        raise ProofRefused(error.what, error.why, remedy=error.remedy) from None
-    return Proved(
+        raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
+    return VerifiedProof(
         ledger_id=trust.genesis.ledger_id,
         fingerprint=trust.genesis.fingerprint,
         checkpoint=certificate.checkpoint,
         time_ms=1000 * certificate.median_s,
-        signers=tuple(sorted(trust.owner(entry.node_id) for entry in certificate.signers)),
+        signers=tuple(sorted(trust.department_of(entry.node_id) for entry in certificate.signers)),
         voters=voters,
         kind="record",
-        words=tuple(" ".join(sentence.split()) for sentence in words),
+        sentences=tuple(" ".join(sentence.split()) for sentence in sentences),
         facts=facts,
     )
 
 
-class _Certified:
-    """The certified block, against whose tree root and state root everything else is checked.
+class _CertifiedView:
+    """Verifies the parts of a proof against the certified block's tree root and state root.
 
-    As a view it gives only state values that `state` has checked before.
+    It also serves as a contract view of the state values that it has verified.
     """
 
     def __init__(
@@ -190,44 +203,47 @@ class _Certified:
         self._values: dict[bytes, bytes | None] = {}
 
     def get(self, key: bytes) -> bytes | None:
-        """Return a checked value. Raises KeyError if `key` was not checked."""
+        """Return a verified state value. Raises KeyError if `key` has not been verified."""
         return self._values[key]
 
-    def record(self, part: RecordPart) -> Record:
-        """Check that a record is in the tree and signed by its author."""
-        return _proved_record(self.checkpoint, part, self.ledger_ids)
+    def verify_record(self, part: RecordPart) -> Record:
+        """Verify that a record is in the tree and signed by its author."""
+        return _verify_signed_inclusion(self.checkpoint, part, self.ledger_ids)
 
-    def state(self, key: bytes, part: StatePart) -> bytes | None:
-        """Check a value of the certified state. Returns None if `key` has none."""
-        value = state_value(self.header, key, part)
+    def verify_state(self, key: bytes, part: StatePart) -> bytes | None:
+        """Verify a state proof, and return the value, or None if it proves that `key` is absent."""
+        value = verify_state_value(self.header, key, part)
         self._values[key] = value
         return value
 
-    def grant(self, grant_id: bytes, part: StatePart) -> Grant:
-        """Check a grant of the certified state. Raises ProofRefused if there is none."""
-        value = self.state(grant_key(grant_id), part)
+    def verify_grant(self, grant_id: bytes, part: StatePart) -> Grant:
+        """Verify and return a grant's state. Raises InvalidProof if the grant does not exist."""
+        value = self.verify_state(grant_key(grant_id), part)
         if value is None:
-            raise ProofRefused("grant", "the proof shows that there is none with this id")
+            raise InvalidProof("grant", "the proof shows that no grant has this id")
         return parse_grant(value)
 
-    def head(self, key: bytes, part: StatePart) -> ListHead:
-        """Check the head of a growing list. Returns the empty list's if there never was an item."""
-        value = self.state(key, part)
+    def verify_list_head(self, key: bytes, part: StatePart) -> ListHead:
+        """Verify and return the head of an append-only list. An absent list is empty."""
+        value = self.verify_state(key, part)
         return EMPTY_LIST if value is None else parse_list_head(value)
 
 
-Shown = tuple[tuple[str, ...], dict[str, Any]]
-"""A proved statement in sentences, and as JSON values."""
+Description = tuple[tuple[str, ...], dict[str, Any]]
+"""A verified statement as English sentences and as JSON values."""
 
 
-def _record(statement: RecordStatement, certified: _Certified) -> Shown:
-    return _record_in(certified.checkpoint, statement.record, certified.ledger_ids)
+def _verify_record(statement: RecordStatement, certified: _CertifiedView) -> Description:
+    return _verify_and_describe_record(certified.checkpoint, statement.record, certified.ledger_ids)
 
 
-def _proved_record(checkpoint: Checkpoint, part: RecordPart, ledger_ids: Sequence[bytes]) -> Record:
-    """Check that a record is in the checkpoint's tree and signed by its author.
+def _verify_signed_inclusion(
+    checkpoint: Checkpoint, part: RecordPart, ledger_ids: Sequence[bytes]
+) -> Record:
+    """Verify that a record is in the checkpoint's tree and signed by its author.
 
-    ledger_ids: of the ledger, and of those that it continues.
+    Args:
+        ledger_ids: The ids of the ledger and its predecessors.
     """
     check_inclusion(
         leaf_hash=leaf_hash(part.leaf),
@@ -240,11 +256,11 @@ def _proved_record(checkpoint: Checkpoint, part: RecordPart, ledger_ids: Sequenc
     if not verify(record.header.key, record.statement(), record.signature):
         raise BadSignature("record", f"{record.header.department} did not sign it")
     if record.header.ledger_id not in ledger_ids:
-        raise ProofRefused("record", "it is another ledger's")
+        raise InvalidProof("record", "it belongs to a different ledger")
     return record
 
 
-def _facts_of(part: RecordPart, record: Record) -> dict[str, Any]:
+def _record_facts(part: RecordPart, record: Record) -> dict[str, Any]:
     header = record.header
     return {
         "record_id": record.record_id.hex(),
@@ -256,22 +272,24 @@ def _facts_of(part: RecordPart, record: Record) -> dict[str, Any]:
     }
 
 
-def _record_in(checkpoint: Checkpoint, part: RecordPart, ledger_ids: Sequence[bytes]) -> Shown:
-    record = _proved_record(checkpoint, part, ledger_ids)
+def _verify_and_describe_record(
+    checkpoint: Checkpoint, part: RecordPart, ledger_ids: Sequence[bytes]
+) -> Description:
+    record = _verify_signed_inclusion(checkpoint, part, ledger_ids)
     header, record_id = record.header, record.record_id.hex()
-    facts = _facts_of(part, record)
+    facts = _record_facts(part, record)
     return (
         f"Record {record_id} is in the ledger, at leaf {part.leaf_index}.",
         f"Its kind is {header.kind}, by {header.department} (actor {header.actor}), signed with "
-        f"the key {header.key.hex()} and dated {moment(header.created_ms)}.",
+        f"the key {header.key.hex()} and dated {format_time(header.created_ms)}.",
     ), facts
 
 
-def _receipt(statement: ReceiptStatement, certified: _Certified) -> Shown:
-    record = certified.record(statement.record)
+def _verify_receipt(statement: ReceiptStatement, certified: _CertifiedView) -> Description:
+    record = certified.verify_record(statement.record)
     lines = receipt_lines(record)
     if statement.line >= len(lines):
-        raise ProofRefused("receipt", f"its record has no line {statement.line}")
+        raise InvalidProof("receipt", f"its record has no line {statement.line}")
     line = lines[statement.line]
     check_inclusion(
         leaf_hash=leaf_hash(statement.item),
@@ -282,7 +300,7 @@ def _receipt(statement: ReceiptStatement, certified: _Certified) -> Shown:
     )
     item = parse_item(statement.item)
     if not isinstance(item, Receipt):
-        raise ProofRefused("receipt", "its item is none")
+        raise InvalidProof("receipt", "its item is not a receipt")
     exchange_id = item.exchange_id.hex()
     facts: dict[str, Any] = {
         "exchange_id": exchange_id,
@@ -301,45 +319,54 @@ def _receipt(statement: ReceiptStatement, certified: _Certified) -> Shown:
     return (
         f"Exchange {exchange_id} has a receipt by {record.header.department}: "
         f"up to {item.rows} rows, {item.size_bytes} bytes, {item.subjects} data subjects.",
-        f"It stands under grant {line.grant_id.hex()}, in record {record.record_id.hex()}.",
+        f"It was issued under grant {line.grant_id.hex()}, in record {record.record_id.hex()}.",
         "Whether it was voided or acknowledged later is not part of this proof.",
     ), facts
 
 
 def receipt_lines(record: Record) -> tuple[ReceiptLine, ...]:
-    """Return an `exchange.receipts` record's lines. Raises ProofRefused or Malformed."""
+    """Return the lines of an `exchange.receipts` record.
+
+    Raises:
+        InvalidProof: The record is of a different kind.
+        Malformed: Its body cannot be decoded.
+    """
     if record.header.kind != "exchange.receipts":
-        raise ProofRefused("record", f"it is a {record.header.kind} and holds no receipts")
+        raise InvalidProof(
+            "record", f"it is a {record.header.kind} record and contains no receipts"
+        )
     return RECEIPTS_BODY.decode(bytes(record.header.body)).lines
 
 
-def _grant(statement: GrantStatement, certified: _Certified) -> Shown:
-    value = certified.grant(bytes.fromhex(statement.grant_id), statement.state)
-    words, facts = _described(value)
-    return (f"Grant {statement.grant_id} is {value.status}.", *words), facts
+def _verify_grant(statement: GrantStatement, certified: _CertifiedView) -> Description:
+    value = certified.verify_grant(bytes.fromhex(statement.grant_id), statement.state)
+    sentences, facts = _describe_grant(value)
+    return (f"Grant {statement.grant_id} is {value.status}.", *sentences), facts
 
 
-def _described(value: Grant) -> Shown:
+def _describe_grant(value: Grant) -> Description:
     request = value.request
     reason = f" for the reason: {value.reason}" if value.reason else ""
     facts: dict[str, Any] = msgspec.to_builtins(value, builtin_types=(bytes,))
     names = value.__struct_fields__
     facts = dict(zip(names, facts, strict=True))
     facts["grant_id"] = value.grant_id.hex()
-    facts["acts"], facts["receipts"] = value.acts.count, value.receipts.count
+    facts["events"], facts["receipts"] = value.events.count, value.receipts.count
     facts["request"] = dict(zip(request.__struct_fields__, facts["request"], strict=True))
     return (
         f"{value.consumer} asked to read {', '.join(request.fields)} of {request.provider}/"
-        f"{request.dataset} from {moment(request.valid_from_ms)} "
-        f"until {moment(request.valid_until_ms)}.",
-        f"Purpose: {_term(request.purpose, request.description)}. "
-        f"Legal basis: {_term(request.legal_basis, request.legal_reference)}.",
+        f"{request.dataset} from {format_time(request.valid_from_ms)} "
+        f"until {format_time(request.valid_until_ms)}.",
+        f"Purpose: {_format_term(request.purpose, request.description)}. "
+        f"Legal basis: {_format_term(request.legal_basis, request.legal_reference)}.",
         f"It is {value.status} since height {value.decided.height}, by "
         f"{value.decided.department} ({value.decided.actor}){reason}.",
         *(
-            f"{each.act.department} ({each.act.actor}) suspended it too, for the reason: "
-            f"{each.reason}."
-            for each in value.also_suspended
+            (
+                f"{suspension.event.department} ({suspension.event.actor}) suspended it too, for the "
+                f"reason: {suspension.reason}."
+            )
+            for suspension in value.also_suspended
         ),
         f"Until then {value.exchanges} exchanges, {value.rows} rows, "
         f"{value.size_bytes} bytes; "
@@ -347,70 +374,76 @@ def _described(value: Grant) -> Shown:
     ), facts
 
 
-def _term(term: str, words: str) -> str:
-    return f"{term} ({words})" if words else term
+def _format_term(term: str, explanation: str) -> str:
+    return f"{term} ({explanation})" if explanation else term
 
 
-def _absence(statement: AbsenceStatement, certified: _Certified) -> Shown:
+def _verify_absence(statement: AbsenceStatement, certified: _CertifiedView) -> Description:
     consumer, publisher, name = statement.consumer, statement.publisher, statement.dataset
-    if certified.state(department_key(consumer), statement.consumer_state) is None:
-        raise ProofRefused("absence", f"{consumer} is no department of this ledger")
-    certified.state(department_key(publisher), statement.publisher_state)
+    if certified.verify_state(department_key(consumer), statement.consumer_state) is None:
+        raise InvalidProof("absence", f"{consumer} is not a department of this ledger")
+    certified.verify_state(department_key(publisher), statement.publisher_state)
     if consumer == publisher:
-        raise ProofRefused("absence", f"{consumer} needs no grant to read its own dataset")
-    if certified.state(dataset_key(publisher, name), statement.offered) is None:
-        raise ProofRefused("absence", f"there is no dataset {publisher}/{name}")
-    head = certified.head(held_list(consumer, publisher, name), statement.held)
+        raise InvalidProof("absence", f"{consumer} needs no grant to read its own dataset")
+    if certified.verify_state(dataset_key(publisher, name), statement.dataset_state) is None:
+        raise InvalidProof("absence", f"there is no dataset {publisher}/{name}")
+    head = certified.verify_list_head(
+        consumer_grants_list(consumer, publisher, name), statement.head
+    )
     ids = [bytes.fromhex(entry.grant_id) for entry in statement.grants]
-    if not rebuilds(head, ids):
-        raise ProofRefused("absence", "its grants are not the whole list of the consumer's grants")
+    if not matches_head(head, ids):
+        raise InvalidProof("absence", "its list of the consumer's grants is incomplete")
     reasons: dict[str, str] = {}
     for grant_id, entry in zip(ids, statement.grants, strict=True):
-        value = certified.grant(grant_id, entry.state)
-        reasons[entry.grant_id] = _obstacle(certified, value)
-    offered = dataset(certified, publisher, name)
-    assert offered is not None
+        value = certified.verify_grant(grant_id, entry.state)
+        reasons[entry.grant_id] = _get_refusal_code(certified, value)
+    dataset_state = get_dataset(certified, publisher, name)
+    assert dataset_state is not None
     facts: dict[str, Any] = {
         "consumer": consumer,
         "dataset": f"{publisher}/{name}",
-        "dataset_status": offered.status,
+        "dataset_status": dataset_state.status,
         "grants": reasons,
     }
     return (
-        f"No grant lets {consumer} read {publisher}/{name} (which is {offered.status}).",
-        f"It asked for {len(ids)} grants on it in all." if ids else "It never asked for one.",
+        f"No grant lets {consumer} read {publisher}/{name} (which is {dataset_state.status}).",
+        f"It requested {len(ids)} grants on this dataset in total."
+        if ids
+        else "It never requested one.",
         *(f"Grant {grant_id}: {reason}." for grant_id, reason in reasons.items()),
     ), facts
 
 
-def _obstacle(certified: _Certified, value: Grant) -> str:
-    """Return the code of why the grant allows no reading at the certified block's time."""
-    refusal = ended(certified, value, time_ms=certified.header.time_ms)
+def _get_refusal_code(certified: _CertifiedView, value: Grant) -> str:
+    """Return the refusal code that prevents reading under the grant at the certified block's time."""
+    refusal = check_grant_usable(certified, value, time_ms=certified.header.time_ms)
     if refusal is None:
-        raise ProofRefused("absence", f"grant {value.grant_id.hex()} does let the consumer read")
+        raise InvalidProof("absence", f"grant {value.grant_id.hex()} does let the consumer read")
     return refusal.code
 
 
-def _receipts(statement: ReceiptsStatement, certified: _Certified) -> Shown:
+def _verify_receipts(statement: ReceiptsStatement, certified: _CertifiedView) -> Description:
     grant_id = bytes.fromhex(statement.grant_id)
-    value = certified.grant(grant_id, statement.state)
+    value = certified.verify_grant(grant_id, statement.state)
     head = value.receipts
     if head.count != len(statement.records):
-        _incomplete(f"the list has {head.count} items, the proof {len(statement.records)} records")
+        _raise_incomplete(
+            f"the list has {head.count} items, the proof {len(statement.records)} records"
+        )
     items: list[bytes] = []
-    found: list[tuple[Record, ReceiptLine]] = []
+    record_lines: list[tuple[Record, ReceiptLine]] = []
     for part in statement.records:
-        record = certified.record(part)
-        number, line = _line_of(grant_id, receipt_lines(record))
-        items.append(record.record_id + number.to_bytes(2, "big"))
-        found.append((record, line))
-    if not rebuilds(head, items):
-        _incomplete("its records do not make the list that the state commits to")
-    exchanges = sum(line.count for _, line in found)
-    rows = sum(line.rows for _, line in found)
-    size_bytes = sum(line.size_bytes for _, line in found)
+        record = certified.verify_record(part)
+        line_index, line = _find_grant_line(grant_id, receipt_lines(record))
+        items.append(record.record_id + line_index.to_bytes(2, "big"))
+        record_lines.append((record, line))
+    if not matches_head(head, items):
+        _raise_incomplete("its records do not match the list that the state commits to")
+    exchanges = sum(line.count for _, line in record_lines)
+    rows = sum(line.rows for _, line in record_lines)
+    size_bytes = sum(line.size_bytes for _, line in record_lines)
     if (exchanges, rows, size_bytes) != (value.exchanges, value.rows, value.size_bytes):
-        _incomplete("its receipts do not add up to the grant's counts")
+        _raise_incomplete("its receipts do not add up to the grant's counts")
     facts: dict[str, Any] = {
         "grant_id": statement.grant_id,
         "consumer": value.consumer,
@@ -428,60 +461,61 @@ def _receipts(statement: ReceiptsStatement, certified: _Certified) -> Shown:
                 "size_bytes": line.size_bytes,
                 "items_root": line.items_root.hex(),
             }
-            for part, (record, line) in zip(statement.records, found, strict=True)
+            for part, (record, line) in zip(statement.records, record_lines, strict=True)
         ],
     }
     return (
         f"These are all receipts under grant {statement.grant_id}: {exchanges} exchanges in "
-        f"{len(found)} records, {rows} rows, {size_bytes} bytes.",
+        f"{len(record_lines)} records, {rows} rows, {size_bytes} bytes.",
         f"{value.consumer} read {value.request.provider}/{value.request.dataset} under it; "
         f"{value.voided} of the exchanges are voided, {value.acknowledged} acknowledged.",
         *(
             f"Record {record.record_id.hex()}: {line.count} exchanges, {line.rows} rows."
-            for record, line in found
+            for record, line in record_lines
         ),
     ), facts
 
 
-def _grants(statement: GrantsStatement, certified: _Certified) -> Shown:
+def _verify_grants(statement: GrantsStatement, certified: _CertifiedView) -> Description:
     publisher, name = statement.publisher, statement.dataset
-    if certified.state(dataset_key(publisher, name), statement.offered) is None:
-        raise ProofRefused("grants", f"there is no dataset {publisher}/{name}")
-    head = certified.head(grants_list(publisher, name), statement.head)
-    if not rebuilds(head, [bytes.fromhex(entry.grant_id) for entry in statement.grants]):
-        raise ProofRefused("grants", "they are not the whole list of the dataset's grants")
-    found = [
-        certified.grant(bytes.fromhex(entry.grant_id), entry.state) for entry in statement.grants
+    if certified.verify_state(dataset_key(publisher, name), statement.dataset_state) is None:
+        raise InvalidProof("grants", f"there is no dataset {publisher}/{name}")
+    head = certified.verify_list_head(grants_list(publisher, name), statement.head)
+    if not matches_head(head, [bytes.fromhex(entry.grant_id) for entry in statement.grants]):
+        raise InvalidProof("grants", "its list of the dataset's grants is incomplete")
+    grants = [
+        certified.verify_grant(bytes.fromhex(entry.grant_id), entry.state)
+        for entry in statement.grants
     ]
     facts: dict[str, Any] = {
         "dataset": f"{publisher}/{name}",
-        "grants": [_described(value)[1] for value in found],
+        "grants": [_describe_grant(value)[1] for value in grants],
     }
     return (
-        f"These are all {len(found)} grants on {publisher}/{name}, whatever became of them.",
+        f"These are all {len(grants)} grants on {publisher}/{name}, regardless of status.",
         *(
             f"Grant {value.grant_id.hex()} of {value.consumer} is {value.status}: "
             f"{value.exchanges} exchanges, {value.rows} rows."
-            for value in found
+            for value in grants
         ),
     ), facts
 
 
-def _datasets(statement: DatasetsStatement, certified: _Certified) -> Shown:
+def _verify_datasets(statement: DatasetsStatement, certified: _CertifiedView) -> Description:
     department = statement.department
-    if certified.state(department_key(department), statement.member) is None:
-        raise ProofRefused("datasets", f"{department} is no department of this ledger")
+    if certified.verify_state(department_key(department), statement.department_state) is None:
+        raise InvalidProof("datasets", f"{department} is not a department of this ledger")
     names = [entry.dataset for entry in statement.datasets]
-    head = certified.head(datasets_list(department), statement.head)
-    if not rebuilds(head, [name.encode("ascii") for name in names]):
-        raise ProofRefused("datasets", "they are not the whole list of the department's datasets")
-    found = []
+    head = certified.verify_list_head(datasets_list(department), statement.head)
+    if not matches_head(head, [name.encode("ascii") for name in names]):
+        raise InvalidProof("datasets", "its list of the department's datasets is incomplete")
+    datasets = []
     for entry in statement.datasets:
-        if certified.state(dataset_key(department, entry.dataset), entry.state) is None:
-            raise ProofRefused("datasets", f"there is no dataset {department}/{entry.dataset}")
-        value = dataset(certified, department, entry.dataset)
+        if certified.verify_state(dataset_key(department, entry.dataset), entry.state) is None:
+            raise InvalidProof("datasets", f"there is no dataset {department}/{entry.dataset}")
+        value = get_dataset(certified, department, entry.dataset)
         assert value is not None
-        found.append(value)
+        datasets.append(value)
     facts: dict[str, Any] = {
         "department": department,
         "datasets": [
@@ -494,31 +528,31 @@ def _datasets(statement: DatasetsStatement, certified: _Certified) -> Shown:
                 "fields": [name for name, _ in value.fields],
                 "version": value.version,
             }
-            for value in found
+            for value in datasets
         ],
     }
     return (
-        f"These are all {len(found)} datasets of {department}.",
+        f"These are all {len(datasets)} datasets of {department}.",
         *(
             f"{department}/{value.offer.name} is {value.status}, {value.offer.classification}, "
             f"with {len(value.fields)} fields."
-            for value in found
+            for value in datasets
         ),
     ), facts
 
 
-def _timeline(statement: TimelineStatement, certified: _Certified) -> Shown:
+def _verify_timeline(statement: TimelineStatement, certified: _CertifiedView) -> Description:
     grant_id = bytes.fromhex(statement.grant_id)
-    value = certified.grant(grant_id, statement.state)
-    records = [(part, certified.record(part)) for part in statement.records]
+    value = certified.verify_grant(grant_id, statement.state)
+    records = [(part, certified.verify_record(part)) for part in statement.records]
     check_timeline(value, [(part.leaf_index, record) for part, record in records])
-    words, grant_facts = _described(value)
-    facts = grant_facts | {"records": [_facts_of(part, record) for part, record in records]}
+    sentences, grant_facts = _describe_grant(value)
+    facts = grant_facts | {"records": [_record_facts(part, record) for part, record in records]}
     return (
-        f"These are all {len(records)} records about grant {statement.grant_id}, in their order.",
-        *words,
+        f"These are all {len(records)} records about grant {statement.grant_id}, in ledger order.",
+        *sentences,
         *(
-            f"Leaf {part.leaf_index}, dated {moment(record.header.created_ms)}: "
+            f"Leaf {part.leaf_index}, dated {format_time(record.header.created_ms)}: "
             f"{record.header.kind} by {record.header.department} ({record.header.actor}), "
             f"record {record.record_id.hex()}."
             for part, record in records
@@ -526,40 +560,41 @@ def _timeline(statement: TimelineStatement, certified: _Certified) -> Shown:
     ), facts
 
 
-def _emergencies(statement: EmergenciesStatement, certified: _Certified) -> Shown:
-    head = certified.head(emergencies_list(), statement.head)
-    if not rebuilds(head, [bytes.fromhex(entry.grant_id) for entry in statement.grants]):
-        raise ProofRefused("emergencies", "they are not the whole list of emergencies")
-    found = [
-        certified.grant(bytes.fromhex(entry.grant_id), entry.state) for entry in statement.grants
+def _verify_emergencies(statement: EmergenciesStatement, certified: _CertifiedView) -> Description:
+    head = certified.verify_list_head(emergencies_list(), statement.head)
+    if not matches_head(head, [bytes.fromhex(entry.grant_id) for entry in statement.grants]):
+        raise InvalidProof("emergencies", "its list of emergency grants is incomplete")
+    grants = [
+        certified.verify_grant(bytes.fromhex(entry.grant_id), entry.state)
+        for entry in statement.grants
     ]
     return (
-        f"These are all {len(found)} emergencies, whatever became of them.",
+        f"These are all {len(grants)} emergencies, regardless of status.",
         *(
             f"Grant {value.grant_id.hex()} of {value.consumer} on {value.request.provider}/"
-            f"{value.request.dataset}, declared {moment(value.requested.time_ms)}, is "
+            f"{value.request.dataset}, declared {format_time(value.requested.time_ms)}, is "
             f"{value.status}: {value.exchanges} exchanges, {value.rows} rows."
-            for value in found
+            for value in grants
         ),
-    ), {"grants": [_described(value)[1] for value in found]}
+    ), {"grants": [_describe_grant(value)[1] for value in grants]}
 
 
-def _indexes(statement: IndexesStatement, certified: _Certified) -> Shown:
-    head = certified.head(INDEXES_LIST, statement.head)
-    if not rebuilds(head, [entry.provider.encode("ascii") for entry in statement.indexes]):
-        raise ProofRefused("indexes", "they are not of all departments that have published one")
-    words, facts = [], []
+def _verify_indexes(statement: IndexesStatement, certified: _CertifiedView) -> Description:
+    head = certified.verify_list_head(INDEXES_LIST, statement.head)
+    if not matches_head(head, [entry.provider.encode("ascii") for entry in statement.indexes]):
+        raise InvalidProof("indexes", "its list of departments with a usage index is incomplete")
+    sentences, facts = [], []
     for entry in statement.indexes:
-        until = moment(entry.until_ms)
-        value = certified.state(index_key(entry.provider, entry.until_ms), entry.state)
-        newest = certified.state(newest_index_key(entry.provider), entry.newest)
+        until = format_time(entry.until_ms)
+        value = certified.verify_state(index_key(entry.provider, entry.until_ms), entry.state)
+        newest = certified.verify_state(latest_index_key(entry.provider), entry.newest)
         if value is None or newest is None:
-            raise ProofRefused("indexes", f"{entry.provider} has none up to {until}")
+            raise InvalidProof("indexes", f"{entry.provider} has no usage index up to {until}")
         newest_ms = int.from_bytes(newest, "big")
-        known = parse_index(value)
-        confirmed = ", ".join(known.confirmed) or "nobody yet"
-        newer = f" There is a newer one, up to {moment(newest_ms)}."
-        words.append(
+        index_state = parse_index(value)
+        confirmed = ", ".join(index_state.confirmed) or "nobody yet"
+        newer = f" There is a newer one, up to {format_time(newest_ms)}."
+        sentences.append(
             f"{entry.provider}: up to {until}, confirmed by {confirmed}."
             f"{newer if newest_ms > entry.until_ms else ''}"
         )
@@ -568,20 +603,20 @@ def _indexes(statement: IndexesStatement, certified: _Certified) -> Shown:
                 "provider": entry.provider,
                 "until_ms": entry.until_ms,
                 "newest_ms": newest_ms,
-                "root": known.index.root.hex(),
-                "unopened": known.index.unopened,
-                "confirmed": list(known.confirmed),
-                "differing": list(known.differing),
+                "root": index_state.index.root.hex(),
+                "unopened": index_state.index.unopened,
+                "confirmed": list(index_state.confirmed),
+                "differing": list(index_state.differing),
             }
         )
     count = len(statement.indexes)
-    return (f"{count} departments have published indexes of uses.", *words), {"indexes": facts}
+    return (f"{count} departments have published usage indexes.", *sentences), {"indexes": facts}
 
 
-def _left_out(statement: LeftOutStatement, certified: _Certified) -> Shown:
-    _, facts = _receipt(statement.receipt, certified)
+def _verify_omission(statement: OmissionStatement, certified: _CertifiedView) -> Description:
+    _, facts = _verify_receipt(statement.receipt, certified)
     record, receipt = parse_leaf(statement.receipt.record.leaf), parse_item(statement.receipt.item)
-    assert isinstance(receipt, Receipt), "it was checked"
+    assert isinstance(receipt, Receipt), "verified by _verify_receipt"
     lines = receipt_lines(record)
     line = lines[statement.receipt.line]
     header = parse_block_header(statement.block.header)
@@ -592,43 +627,45 @@ def _left_out(statement: LeftOutStatement, certified: _Certified) -> Shown:
         proof=hashes_of(statement.block.path),
         root=certified.checkpoint.root,
     )
-    provider, until = statement.provider, moment(statement.until_ms)
-    value = certified.state(index_key(provider, statement.until_ms), statement.index)
+    provider, until = statement.provider, format_time(statement.until_ms)
+    value = certified.verify_state(index_key(provider, statement.until_ms), statement.index)
     if value is None:
-        raise ProofRefused("left-out use", f"{provider} has no index up to {until}")
-    check_covered(statement, record, line, certified.grant(line.grant_id, statement.grant), header)
-    check_lacks(statement, record, lines, receipt, parse_index(value))
+        raise InvalidProof("omission", f"{provider} has no usage index up to {until}")
+    check_covered(
+        statement, record, line, certified.verify_grant(line.grant_id, statement.grant), header
+    )
+    check_omitted(statement, record, lines, receipt, parse_index(value))
     return (
-        f"{provider} published a wrong index of uses up to {until}.",
-        f"It lacks exchange {facts['exchange_id']}, whose receipt {provider} signed, in record "
-        f"{facts['record_id']}.",
-        "The person whom the exchange was about could not find it.",
+        f"{provider} published an incorrect usage index up to {until}.",
+        f"It omits exchange {facts['exchange_id']}, whose receipt {provider} signed, in "
+        f"record {facts['record_id']}.",
+        "The data subject could not have found this exchange.",
     ), facts | {"until_ms": statement.until_ms}
 
 
-def _line_of(grant_id: bytes, lines: Sequence[ReceiptLine]) -> tuple[int, ReceiptLine]:
-    """Return the grant's only line and its number, from 0. Raises ProofRefused."""
-    for number, line in enumerate(lines):
+def _find_grant_line(grant_id: bytes, lines: Sequence[ReceiptLine]) -> tuple[int, ReceiptLine]:
+    """Return the index and content of the grant's line. Raises InvalidProof if there is none."""
+    for line_index, line in enumerate(lines):
         if line.grant_id == grant_id:
-            return number, line
-    raise ProofRefused("receipts", f"a record has no line of grant {grant_id.hex()}")
+            return line_index, line
+    raise InvalidProof("receipts", f"a record has no line for grant {grant_id.hex()}")
 
 
-def _incomplete(why: str) -> NoReturn:
-    raise ProofRefused("receipts", why)
+def _raise_incomplete(reason: str) -> NoReturn:
+    raise InvalidProof("receipts", reason)
 
 
-_CHECKS: dict[type, Callable[[Any, _Certified], Shown]] = {
-    RecordStatement: _record,
-    ReceiptStatement: _receipt,
-    GrantStatement: _grant,
-    AbsenceStatement: _absence,
-    ReceiptsStatement: _receipts,
-    GrantsStatement: _grants,
-    DatasetsStatement: _datasets,
-    TimelineStatement: _timeline,
-    EmergenciesStatement: _emergencies,
-    IndexesStatement: _indexes,
-    LeftOutStatement: _left_out,
+_VERIFIERS: dict[type, Callable[[Any, _CertifiedView], Description]] = {
+    RecordStatement: _verify_record,
+    ReceiptStatement: _verify_receipt,
+    GrantStatement: _verify_grant,
+    AbsenceStatement: _verify_absence,
+    ReceiptsStatement: _verify_receipts,
+    GrantsStatement: _verify_grants,
+    DatasetsStatement: _verify_datasets,
+    TimelineStatement: _verify_timeline,
+    EmergenciesStatement: _verify_emergencies,
+    IndexesStatement: _verify_indexes,
+    OmissionStatement: _verify_omission,
 }
-"""The function that checks each kind of statement. It raises LedgerError."""
+"""The verifier for each type of statement. Each raises LedgerError if the statement is invalid."""

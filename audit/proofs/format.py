@@ -1,8 +1,8 @@
-"""Format of proof files: readable JSON with one accepted spelling for each content.
+"""The proof file format: human-readable, canonical JSON.
 
-Identifiers are lower-case hexadecimal, all other bytes base64, integers decimal. A file is accepted
-only if encoding its content again gives the same bytes. So nobody can change a space, the order of
-members or a bit that base64 ignores unnoticed. `audit.proofs.check` interprets the content.
+Ids are lower-case hexadecimal, all other bytes are base64, and integers are decimal. A file is
+accepted only if re-encoding its content reproduces it exactly, so a change to whitespace, member
+order or unused base64 bits is detected. `audit.proofs.check` interprets the content.
 """
 
 from typing import Annotated, Literal, TypeAlias, TypeVar
@@ -11,53 +11,55 @@ import msgspec
 from msgspec import Meta
 
 from ledger.checkpoints import SIGNERS_MAX
-from ledger.codec import check_name
+from ledger.codec import check_file_kind
 from ledger.errors import LaterVersion, LedgerError
 from ledger.state_tree import DEPTH_MAX
 from ledger.types import HASH_BYTES, Hash, Identifier, Natural, Signature
 
 PROOF_BYTES_MAX = 64 * 1024 * 1024
-"""Limit of a proof file, in bytes of JSON."""
+"""Maximum size of a proof file."""
 
 PATH_HASHES_MAX = 63
-"""Limit of the hashes in an inclusion proof: the levels of a tree of 2⁶³ leaves."""
+"""Maximum number of hashes in an inclusion proof: the depth of a tree with 2⁶³ leaves."""
 
 HexId: TypeAlias = Annotated[str, Meta(pattern=r"\A[0-9a-f]{64}\Z")]
-"""32 bytes that people copy and compare: a ledger, node, record, grant or exchange id."""
+"""A 32-byte ledger, node, record, grant or exchange id, in hexadecimal."""
 
 Path: TypeAlias = Annotated[bytes, Meta(max_length=PATH_HASHES_MAX * HASH_BYTES)]
-"""An inclusion proof's hashes, lowest first, joined."""
+"""The concatenated hashes of an inclusion proof, from the leaf upwards."""
 
 Siblings: TypeAlias = Annotated[bytes, Meta(max_length=DEPTH_MAX * HASH_BYTES)]
-"""A state proof's hashes, the root's children first, joined."""
+"""The concatenated sibling hashes of a state proof, from the root downwards."""
 
 
-class ProofRefused(LedgerError):
-    """A file that does not prove its statement. remedy: what to do now."""
+class InvalidProof(LedgerError):
+    """A proof or evidence file does not prove its statement. `remedy` tells the user what to do."""
 
     def __init__(self, what: str, why: str, *, remedy: str | None = None) -> None:
         super().__init__(what, why)
         self.remedy = remedy or (
-            "Do not rely on it; ask for another proof, best from another department's node."
+            "Do not rely on this file. Request another proof, preferably from another "
+            "department's node."
         )
 
 
-class Json(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Base of every JSON object in the file. Members are in the order of definition."""
+class JsonObject(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """Base class of the JSON objects in a file. Members are encoded in definition order."""
 
 
-class ProofSigner(Json, frozen=True):
-    """One signature of the certificate (`ledger.checkpoints`)."""
+class ProofSigner(JsonObject, frozen=True):
+    """One signature in a certificate (`ledger.checkpoints`)."""
 
     node_id: HexId
     timestamp_s: Natural
     signature: Signature
 
 
-class CertificatePart(Json, frozen=True):
-    """The certificate that the proof ends in; its ledger id is the file's.
+class CertificatePart(JsonObject, frozen=True):
+    """The certificate that a proof is based on. Its ledger id is that of the file.
 
-    signers: sorted by node id, as few as its voters need.
+    Attributes:
+        signers: Only as many signatures as the quorum needs, sorted by node id.
     """
 
     height: Natural
@@ -66,20 +68,25 @@ class CertificatePart(Json, frozen=True):
     signers: Annotated[tuple[ProofSigner, ...], Meta(min_length=1, max_length=SIGNERS_MAX)]
 
 
-class BlockPart(Json, frozen=True):
-    """The certified block.
+class BlockPart(JsonObject, frozen=True):
+    """A block header with its inclusion proof.
 
-    header: the tree's last leaf. path: its inclusion proof.
+    Attributes:
+        header: The header's leaf. For the certified block, this is the tree's last leaf.
+        path: The inclusion proof of that leaf.
     """
 
     header: bytes
     path: Path
 
 
-class RecordPart(Json, frozen=True):
-    """A record in the tree.
+class RecordPart(JsonObject, frozen=True):
+    """A record with its inclusion proof.
 
-    leaf: the record's Merkle leaf. leaf_index: its place. path: its inclusion proof.
+    Attributes:
+        leaf: The record's Merkle leaf.
+        leaf_index: The index of that leaf.
+        path: The inclusion proof of that leaf.
     """
 
     leaf: bytes
@@ -87,17 +94,19 @@ class RecordPart(Json, frozen=True):
     path: Path
 
 
-class OtherKey(Json, frozen=True):
-    """The only key of the subtree where a missing key would be (`ledger.state_tree`)."""
+class OtherKey(JsonObject, frozen=True):
+    """The only leaf in the subtree where an absent key would be (`ledger.state_tree`)."""
 
-    place: Hash
+    key_hash: Hash
     value_hash: Hash
 
 
-class StatePart(Json, frozen=True):
-    """A state value and its state proof (`ledger.state_tree`).
+class StatePart(JsonObject, frozen=True):
+    """A state value with its state proof (`ledger.state_tree`).
 
-    value: null if the key has none. siblings: from the root on, joined.
+    Attributes:
+        value: The value, or null if the key is absent.
+        siblings: The concatenated sibling hashes, from the root downwards.
     """
 
     value: bytes | None
@@ -105,25 +114,26 @@ class StatePart(Json, frozen=True):
     other: OtherKey | None
 
 
-class HeldGrant(Json, frozen=True):
-    """One grant of a list, and its state."""
+class ListedGrant(JsonObject, frozen=True):
+    """One grant in a list, with its state."""
 
     grant_id: HexId
     state: StatePart
 
 
-class NodePart(Json, frozen=True):
-    """A node and its state, which names the department that answers for it."""
+class NodePart(JsonObject, frozen=True):
+    """A node with its state, which identifies the department responsible for it."""
 
     node_id: HexId
     state: StatePart
 
 
-class VoterChange(Json, frozen=True):
-    """A block that changed the voters, and its certificate.
+class VoterChange(JsonObject, frozen=True):
+    """A block that changed the voters, with its certificate.
 
-    nodes: voters after it that neither genesis nor an earlier change names, sorted. A voter that is
-    left out appears by its id alone.
+    Attributes:
+        nodes: The voters after this block that appear neither in the genesis nor in an earlier
+            change, sorted. A voter that is omitted here is identified only by its node id.
     """
 
     certificate: CertificatePart
@@ -131,30 +141,33 @@ class VoterChange(Json, frozen=True):
     nodes: tuple[NodePart, ...]
 
 
-class VoterChain(Json, frozen=True):
-    """A whole voter chain: every change since genesis, in order (`audit.proofs.trust`)."""
+class VoterChain(JsonObject, frozen=True):
+    """A voter chain file: every voter change since genesis, in order (`audit.proofs.trust`)."""
 
     format: Literal["concordat/voters/1"]
     ledger_id: HexId
     changes: tuple[VoterChange, ...]
 
     def to_json(self) -> bytes:
-        """Return the file's content in the one accepted spelling."""
-        return one_spelling(self)
+        """Encode the file as canonical JSON."""
+        return encode_canonical_json(self)
 
 
-class RecordStatement(Json, frozen=True, tag_field="kind", tag="record"):
-    """The record is in the ledger; its id follows from its leaf."""
+class RecordStatement(JsonObject, frozen=True, tag_field="kind", tag="record"):
+    """Proves that a record is in the ledger. The record's id derives from its leaf."""
 
     record: RecordPart
 
 
-class ReceiptStatement(Json, frozen=True, tag_field="kind", tag="receipt"):
-    """The exchange has a receipt: an item under a line of a record.
+class ReceiptStatement(JsonObject, frozen=True, tag_field="kind", tag="receipt"):
+    """Proves that an exchange has a receipt, which is an item under one line of a record.
 
-    item: the receipt; it has the exchange's id. line: number of the line in the record's body, from
-    0. item_index: the item's place among the line's items, from 0. path: its inclusion proof under
-    the line's items_root. record: the one with that line.
+    Attributes:
+        item: The receipt, which contains the exchange id.
+        line: The zero-based index of the line in the record's body.
+        item_index: The zero-based index of the item among the line's items.
+        path: The item's inclusion proof under the line's items_root.
+        record: The record that contains the line.
     """
 
     item: bytes
@@ -164,21 +177,26 @@ class ReceiptStatement(Json, frozen=True, tag_field="kind", tag="receipt"):
     record: RecordPart
 
 
-class GrantStatement(Json, frozen=True, tag_field="kind", tag="grant"):
-    """The grant has this state.
+class GrantStatement(JsonObject, frozen=True, tag_field="kind", tag="grant"):
+    """Proves the state of a grant.
 
-    state: of `grant/`.
+    Attributes:
+        state: The grant's `grant/` key.
     """
 
     grant_id: HexId
     state: StatePart
 
 
-class AbsenceStatement(Json, frozen=True, tag_field="kind", tag="absence"):
-    """No grant lets the consumer read the dataset at the block's time.
+class AbsenceStatement(JsonObject, frozen=True, tag_field="kind", tag="absence"):
+    """Proves that no grant lets a consumer read a dataset at the block's time.
 
-    consumer_state, publisher_state: of `department/`. offered: of `dataset/`. held: of
-    `list/held/`, absent if there never was a grant. grants: the whole list, in its order.
+    Attributes:
+        consumer_state: The consumer's `department/` key.
+        publisher_state: The publisher's `department/` key.
+        dataset_state: The dataset's `dataset/` key.
+        head: The `list/held/` key, which is absent if there has never been a grant.
+        grants: All grants in that list, in order.
     """
 
     consumer: Identifier
@@ -186,16 +204,17 @@ class AbsenceStatement(Json, frozen=True, tag_field="kind", tag="absence"):
     dataset: Identifier
     consumer_state: StatePart
     publisher_state: StatePart
-    offered: StatePart
-    held: StatePart
-    grants: tuple[HeldGrant, ...]
+    dataset_state: StatePart
+    head: StatePart
+    grants: tuple[ListedGrant, ...]
 
 
-class ReceiptsStatement(Json, frozen=True, tag_field="kind", tag="receipts"):
-    """These records hold all receipts under the grant.
+class ReceiptsStatement(JsonObject, frozen=True, tag_field="kind", tag="receipts"):
+    """Proves that the listed records contain all receipts under a grant.
 
-    state: of `grant/`, which has the list's head. records: the record of each line, in the order of
-    the list.
+    Attributes:
+        state: The grant's `grant/` key, which contains the head of its receipt list.
+        records: The record of each receipt line, in list order.
     """
 
     grant_id: HexId
@@ -203,43 +222,48 @@ class ReceiptsStatement(Json, frozen=True, tag_field="kind", tag="receipts"):
     records: tuple[RecordPart, ...]
 
 
-class GrantsStatement(Json, frozen=True, tag_field="kind", tag="grants"):
-    """These are all grants on the dataset, whatever their status.
+class GrantsStatement(JsonObject, frozen=True, tag_field="kind", tag="grants"):
+    """Proves the complete list of grants on a dataset, regardless of status.
 
-    offered: of `dataset/`. head: of `list/grants/`, absent if there never was one.
+    Attributes:
+        dataset_state: The dataset's `dataset/` key.
+        head: The `list/grants/` key, which is absent if there has never been a grant.
     """
 
     publisher: Identifier
     dataset: Identifier
-    offered: StatePart
+    dataset_state: StatePart
     head: StatePart
-    grants: tuple[HeldGrant, ...]
+    grants: tuple[ListedGrant, ...]
 
 
-class ListedDataset(Json, frozen=True):
-    """One dataset of a list, and its state."""
+class ListedDataset(JsonObject, frozen=True):
+    """One dataset in a list, with its state."""
 
     dataset: Identifier
     state: StatePart
 
 
-class DatasetsStatement(Json, frozen=True, tag_field="kind", tag="datasets"):
-    """These are all datasets of the department, also those it has withdrawn.
+class DatasetsStatement(JsonObject, frozen=True, tag_field="kind", tag="datasets"):
+    """Proves the complete list of a department's datasets, including withdrawn ones.
 
-    member: of `department/`. head: of `list/datasets/`, absent if there never was one.
+    Attributes:
+        department_state: The department's `department/` key.
+        head: The `list/datasets/` key, which is absent if there has never been a dataset.
     """
 
     department: Identifier
-    member: StatePart
+    department_state: StatePart
     head: StatePart
     datasets: tuple[ListedDataset, ...]
 
 
-class TimelineStatement(Json, frozen=True, tag_field="kind", tag="timeline"):
-    """These are all records about the grant, from its request to its last receipt, void or denial.
+class TimelineStatement(JsonObject, frozen=True, tag_field="kind", tag="timeline"):
+    """Proves the complete list of a grant's records, from request to last receipt, void or denial.
 
-    state: of `grant/`, which has its lists' heads and counts. records: in the order of the ledger,
-    each once (`audit.proofs.timelines`).
+    Attributes:
+        state: The grant's `grant/` key, which contains its list heads and counters.
+        records: Each record once, in ledger order (`audit.proofs.timelines`).
     """
 
     grant_id: HexId
@@ -247,20 +271,24 @@ class TimelineStatement(Json, frozen=True, tag_field="kind", tag="timeline"):
     records: tuple[RecordPart, ...]
 
 
-class EmergenciesStatement(Json, frozen=True, tag_field="kind", tag="emergencies"):
-    """These are all grants that began as an emergency, whatever their status.
+class EmergenciesStatement(JsonObject, frozen=True, tag_field="kind", tag="emergencies"):
+    """Proves the complete list of grants that began as an emergency, regardless of status.
 
-    head: of `list/emergencies`, absent if there never was one.
+    Attributes:
+        head: The `list/emergencies` key, which is absent if there has never been an emergency.
     """
 
     head: StatePart
-    grants: tuple[HeldGrant, ...]
+    grants: tuple[ListedGrant, ...]
 
 
-class ListedIndex(Json, frozen=True):
-    """One department's index of uses.
+class ListedIndex(JsonObject, frozen=True):
+    """One department's usage index.
 
-    until_ms: of the index. state: of `index/`. newest: of `newest-index/`.
+    Attributes:
+        until_ms: The end of the period that the index covers.
+        state: The `index/` key of that index.
+        newest: The department's `newest-index/` key.
     """
 
     provider: Identifier
@@ -269,20 +297,25 @@ class ListedIndex(Json, frozen=True):
     newest: StatePart
 
 
-class IndexesStatement(Json, frozen=True, tag_field="kind", tag="indexes"):
-    """These departments have ever published an index of uses, each with one of its indexes.
+class IndexesStatement(JsonObject, frozen=True, tag_field="kind", tag="indexes"):
+    """Proves which departments have ever published a usage index, with one index of each.
 
-    head: of `list/indexes`, absent if nobody did. indexes: in the order of the list.
+    Attributes:
+        head: The `list/indexes` key, which is absent if no department has published an index.
+        indexes: One index per department, in list order.
     """
 
     head: StatePart
     indexes: tuple[ListedIndex, ...]
 
 
-class ListedUses(Json, frozen=True):
-    """All uses that an index has at a key.
+class ListedUses(JsonObject, frozen=True):
+    """All entries that a usage index has at one key.
 
-    uses: joined, empty if there are none. siblings, other: the key's path from the index's root.
+    Attributes:
+        uses: The concatenated entries, or empty if there are none.
+        siblings: The sibling hashes on the key's path from the root of the index.
+        other: For an absent key, the only leaf in the subtree where it would be.
     """
 
     uses: bytes
@@ -290,14 +323,23 @@ class ListedUses(Json, frozen=True):
     other: OtherKey | None
 
 
-class LeftOutStatement(Json, frozen=True, tag_field="kind", tag="left-out"):
-    """A department's index of uses lacks an exchange, though its receipt is about a person.
+class OmissionStatement(JsonObject, frozen=True, tag_field="kind", tag="omission"):
+    """Proves that a usage index omits an exchange whose receipt is about a data subject.
 
-    provider: that department. until_ms: of the index. index: of `index/`. grant: of `grant/`.
-    receipt: the exchange's. block: the one with the receipt's record. tag: the person's. leaf:
-    number of the tag under the receipt's `subjects_root`. blinding: of that leaf. leaf_path: its
-    inclusion proof. tagged: at the grant's id ‖ tag. untagged: at the grant's id ‖ SHA-256(the
-    receipt's item in lists of uses), where a provider lists it if it cannot show the tags.
+    Attributes:
+        provider: The department that published the index.
+        until_ms: The end of the period that the index covers.
+        index: The `index/` key of that index.
+        grant: The `grant/` key of the exchange's grant.
+        receipt: The exchange's receipt.
+        block: The block that contains the receipt's record.
+        tag: The data subject's tag.
+        leaf: The index of the tag's leaf under the receipt's `subjects_root`.
+        blinding: The blinding value of that leaf.
+        leaf_path: The inclusion proof of that leaf.
+        tagged: The index entries at grant id ‖ tag.
+        untagged: The index entries at grant id ‖ SHA-256(the receipt's index entry), where a
+            provider lists a receipt whose tags it cannot open.
     """
 
     provider: Identifier
@@ -325,12 +367,12 @@ Statement: TypeAlias = (
     | TimelineStatement
     | EmergenciesStatement
     | IndexesStatement
-    | LeftOutStatement
+    | OmissionStatement
 )
 
 
-class Proof(Json, frozen=True):
-    """A whole proof file. It does not decide who may sign its certificate."""
+class Proof(JsonObject, frozen=True):
+    """A proof file. The genesis and the voter chain, not the file, determine who may certify it."""
 
     format: Literal["concordat/proof/1"]
     ledger_id: HexId
@@ -339,39 +381,45 @@ class Proof(Json, frozen=True):
     statement: Statement
 
     def to_json(self) -> bytes:
-        """Return the file's content in the one accepted spelling."""
-        return one_spelling(self)
+        """Encode the file as canonical JSON."""
+        return encode_canonical_json(self)
 
 
 def parse_proof(data: bytes) -> Proof:
-    """Parse a proof file. Checks only its format. Raises ProofRefused."""
-    return accept_one_spelling(data, Proof, what="proof file", bytes_max=PROOF_BYTES_MAX)
+    """Parse a proof file without verifying it. Raises InvalidProof if it is malformed."""
+    return decode_canonical_json(data, Proof, what="proof file", bytes_max=PROOF_BYTES_MAX)
 
 
-_File = TypeVar("_File", bound=Json)
+_File = TypeVar("_File", bound=JsonObject)
 
 
-def accept_one_spelling(data: bytes, form: type[_File], *, what: str, bytes_max: int) -> _File:
-    """Decode a file that is in the one accepted spelling of its content.
+def decode_canonical_json(
+    data: bytes, file_type: type[_File], *, what: str, bytes_max: int
+) -> _File:
+    """Decode a canonical JSON file.
 
-    Raises ProofRefused if the file is longer than bytes_max, invalid or spelled otherwise.
+    Args:
+        what: What to call the file in error messages.
+
+    Raises:
+        InvalidProof: The file is longer than `bytes_max`, malformed or not canonical.
     """
     if len(data) > bytes_max:
-        raise ProofRefused(what, f"{len(data)} bytes, at most {bytes_max} are allowed")
-    again = "It was damaged on its way or made by other software: ask for the file again."
+        raise InvalidProof(what, f"{len(data)} bytes, at most {bytes_max} are allowed")
+    remedy = "The file was corrupted in transit or written by other software. Request it again."
     try:
-        content = msgspec.json.decode(data, type=form)
+        content = msgspec.json.decode(data, type=file_type)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         try:
-            check_name(data, form, what=what)
+            check_file_kind(data, file_type, what=what)
         except LaterVersion as later:
-            raise ProofRefused(what, later.why, remedy=later.remedy) from None
-        raise ProofRefused(what, str(error), remedy=again) from None
-    if one_spelling(content) != data:
-        raise ProofRefused(what, "it is not the one accepted spelling of its content", remedy=again)
+            raise InvalidProof(what, later.why, remedy=later.remedy) from None
+        raise InvalidProof(what, str(error), remedy=remedy) from None
+    if encode_canonical_json(content) != data:
+        raise InvalidProof(what, "it is not canonically encoded", remedy=remedy)
     return content
 
 
-def one_spelling(content: Json) -> bytes:
-    """Encode a file in its one accepted spelling."""
+def encode_canonical_json(content: JsonObject) -> bytes:
+    """Encode a file as canonical JSON."""
     return msgspec.json.format(msgspec.json.encode(content), indent=1) + b"\n"

@@ -1,25 +1,32 @@
-"""Check of the accusation that a department left an exchange out of its index of uses. Pure.
+"""Verification of the claim that a provider omitted an exchange from its usage index.
 
-The statement's parts are certified before (`audit.proofs.check`). Here they have to fit together:
+`audit.proofs.check` has already verified each part of the statement against the certificate. This
+module, which performs no I/O, checks that the parts add up to an omission:
 
-    receipt ── in a block before the index's end, under a grant that it covers
-       └────── is about a tag ── the index has other uses there, or none
-                                 and nothing at the receipt's own key
+1. The receipt is in a block before the end of the index, under a grant that the index covers.
+2. The receipt is about a subject tag, but the index does not list it under that tag.
+3. The index does not list it under the receipt's fallback key either.
 
-An honest provider lists a receipt at a key of its own if it cannot show the tags
+An honest provider lists a receipt under its fallback key if it cannot open the tags
 (`contracts.usage_index.untagged_key`).
 """
 
 from audit.proofs.format import (
-    LeftOutStatement,
+    InvalidProof,
     ListedUses,
-    ProofRefused,
+    OmissionStatement,
     ReceiptStatement,
 )
 from audit.usage_index import ProvenUses
 from contracts.exchanges import Receipt, ReceiptLine, commitment
 from contracts.grants import Grant
-from contracts.usage_index import USE_BYTES, IndexState, disclosed, untagged_key, use_of
+from contracts.usage_index import (
+    ACCESS_ITEM_BYTES,
+    IndexState,
+    encode_access_item,
+    is_disclosed,
+    untagged_key,
+)
 from ledger.blocks import BlockHeader
 from ledger.proofs import check_inclusion
 from ledger.records import Record
@@ -29,39 +36,51 @@ from ledger.types import LeafIndex, TreeSize
 
 
 def check_covered(
-    statement: LeftOutStatement,
+    statement: OmissionStatement,
     record: Record,
     line: ReceiptLine,
     grant: Grant,
     header: BlockHeader,
 ) -> None:
-    """Check that the index has to cover a receipt. Raises ProofRefused.
+    """Check that the index is required to cover the receipt.
 
-    record, line: of the receipt. grant: as of the certified block. header: of the record's block.
+    Args:
+        record: The record that contains the receipt.
+        line: The line that contains the receipt.
+        grant: The grant's state as of the certified block.
+        header: The header of the record's block.
+
+    Raises:
+        InvalidProof: The receipt is outside the scope of the index.
     """
-    place = statement.receipt.record.leaf_index
-    if not header.tree_size <= place < header.tree_size + header.record_count:
-        raise ProofRefused("left-out use", "the receipt stands in another block")
+    leaf_index = statement.receipt.record.leaf_index
+    if not header.tree_size <= leaf_index < header.tree_size + header.record_count:
+        raise InvalidProof("omission", "the receipt is in a different block")
     if header.time_ms >= statement.until_ms:
-        raise ProofRefused("left-out use", "the receipt is later than the index")
+        raise InvalidProof("omission", "the receipt is later than the index")
     if record.header.department != statement.provider:
-        raise ProofRefused("left-out use", "another department signed the receipt")
+        raise InvalidProof("omission", "a different department signed the receipt")
     if not line.subjects_epoch:
-        raise ProofRefused("left-out use", "the receipt names no key of tags, so it shows nobody")
-    if not disclosed(grant, statement.until_ms):
-        raise ProofRefused("left-out use", "the grant was deferred, so the index has to lack it")
+        raise InvalidProof(
+            "omission", "the receipt specifies no tag key, so it identifies no data subject"
+        )
+    if not is_disclosed(grant, statement.until_ms):
+        raise InvalidProof(
+            "omission", "the grant's disclosure was deferred, so the index must omit it"
+        )
 
 
-def check_lacks(
-    statement: LeftOutStatement,
+def check_omitted(
+    statement: OmissionStatement,
     record: Record,
     lines: tuple[ReceiptLine, ...],
     receipt: Receipt,
-    known: IndexState,
+    index_state: IndexState,
 ) -> None:
-    """Check that a receipt is about the tag, and that the index lacks it.
+    """Check that the receipt is about the tag, and that the index omits it.
 
-    Raises a LedgerError.
+    Raises:
+        LedgerError: A Merkle proof is invalid, or the index lists the receipt.
     """
     leaf = commitment(
         record.header.ledger_id,
@@ -77,25 +96,30 @@ def check_lacks(
         root=receipt.subjects_root,
     )
     grant_id = lines[statement.receipt.line].grant_id
-    use = use_of(record.record_id, number_of(statement.receipt, lines))
-    if use in _uses_at(grant_id + statement.tag, statement.tagged, known.index.root):
-        raise ProofRefused("left-out use", "the index has it")
-    if use in _uses_at(untagged_key(grant_id, use), statement.untagged, known.index.root):
-        raise ProofRefused("left-out use", "the index has it among the uses without a tag")
+    use = encode_access_item(record.record_id, receipt_index(statement.receipt, lines))
+    if use in _verify_entries(grant_id + statement.tag, statement.tagged, index_state.index.root):
+        raise InvalidProof("omission", "the index lists the exchange")
+    if use in _verify_entries(
+        untagged_key(grant_id, use), statement.untagged, index_state.index.root
+    ):
+        raise InvalidProof("omission", "the index lists the exchange among its untagged entries")
 
 
-def _uses_at(key: bytes, listed: ListedUses, root: bytes) -> tuple[bytes, ...]:
-    """Return all uses that the index with this root has at a key. Raises ProofMismatch."""
-    joined, other = listed.uses, listed.other
-    uses = tuple(joined[at : at + USE_BYTES] for at in range(0, len(joined), USE_BYTES))
+def _verify_entries(key: bytes, listed: ListedUses, root: bytes) -> tuple[bytes, ...]:
+    """Verify and return the index entries at `key`. Raises ProofMismatch if the path is invalid."""
+    concatenated, other = listed.uses, listed.other
+    uses = tuple(
+        concatenated[offset : offset + ACCESS_ITEM_BYTES]
+        for offset in range(0, len(concatenated), ACCESS_ITEM_BYTES)
+    )
     proof = StateProof(
         tuple(hashes_of(listed.siblings)),
-        None if other is None else OtherLeaf(other.place, other.value_hash),
+        None if other is None else OtherLeaf(other.key_hash, other.value_hash),
     )
     ProvenUses(key, uses, proof).check(root)
     return uses
 
 
-def number_of(statement: ReceiptStatement, lines: tuple[ReceiptLine, ...]) -> int:
-    """Return the number of a receipt in its record, from 0. lines: of the record."""
+def receipt_index(statement: ReceiptStatement, lines: tuple[ReceiptLine, ...]) -> int:
+    """Return the zero-based index of a receipt among all items of the record with these lines."""
     return sum(line.count for line in lines[: statement.line]) + statement.item_index

@@ -1,75 +1,87 @@
-"""Check that records are a grant's complete timeline, with none missing and none added. Pure.
+"""Verification that a list of records is exactly a grant's timeline. Performs no I/O.
 
-acts                 requests, decisions and changes: the grant has a list of their ids
-receipts             the grant has a list of them too, and counts their exchanges
-acknowledgements,    have no list, but the grant counts them. Each record counts at least one. So
-voids,               records are complete if they are distinct, in the ledger, by the right author,
-denials              and add up to the grant's count
+* Events (requests, decisions and changes): the grant's state commits to the list of their ids.
+* Receipts: the state commits to their list too, and counts their exchanges.
+* Acknowledgements, voids and denials: the state only counts them. Each record adds at least one,
+  so the records are complete if they are distinct, in the ledger, by the right author, and add up
+  to the grant's counter.
 """
 
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any
 
-from audit.proofs.format import ProofRefused
+from audit.proofs.format import InvalidProof
 from contracts.grants import Grant
 from contracts.registry import CONTRACTS
 from ledger.records import Record
-from ledger.tree import rebuilds
+from ledger.tree import matches_head
 
-_COUNTED = ("acknowledgements", "voids", "denials")
+_COUNTED_KINDS = ("acknowledgements", "voids", "denials")
 
 
-def check_timeline(value: Grant, records: Sequence[tuple[int, Record]]) -> None:
-    """Check that records are the whole timeline of the grant. Raises ProofRefused.
+def check_timeline(grant: Grant, records: Sequence[tuple[int, Record]]) -> None:
+    """Check that the records are the grant's complete timeline.
 
-    value: the grant in the certified state. records: with leaf indexes, signed and in the tree.
+    Args:
+        grant: The grant in the certified state.
+        records: Leaf indexes and records whose signatures and inclusion are already verified.
+
+    Raises:
+        InvalidProof: A record is missing, extraneous or out of order.
     """
     indexes = [leaf_index for leaf_index, _ in records]
-    if any(one >= other for one, other in pairwise(indexes)):
-        raise ProofRefused("timeline", "its records do not stand in the order of the ledger")
-    acted: list[bytes] = []
-    receipted: list[bytes] = []
-    totals = dict.fromkeys(_COUNTED, 0)
+    if any(previous >= current for previous, current in pairwise(indexes)):
+        raise InvalidProof("timeline", "its records are not in ledger order")
+    event_ids: list[bytes] = []
+    receipt_items: list[bytes] = []
+    totals = dict.fromkeys(_COUNTED_KINDS, 0)
     exchanges = [0, 0, 0]
     for _, record in records:
-        area, _, what = record.header.kind.partition(".")
+        area, _, subkind = record.header.kind.partition(".")
         if area != "exchange":
-            acted.append(record.record_id)
+            event_ids.append(record.record_id)
             continue
-        number, line = line_about(value, record)
-        if what == "receipts":
-            receipted.append(record.record_id + number.to_bytes(2, "big"))
-            more = (line.count, line.rows, line.size_bytes)
-            exchanges = [count + each for count, each in zip(exchanges, more, strict=True)]
+        line_index, line = find_grant_line(grant, record)
+        if subkind == "receipts":
+            receipt_items.append(record.record_id + line_index.to_bytes(2, "big"))
+            amounts = (line.count, line.rows, line.size_bytes)
+            exchanges = [count + amount for count, amount in zip(exchanges, amounts, strict=True)]
         else:
-            totals[what] += line.count
-    if not rebuilds(value.acts, acted):
-        raise ProofRefused("timeline", "its acts are not the whole list that the state commits to")
-    if not rebuilds(value.receipts, receipted):
-        raise ProofRefused("timeline", "its receipts are not the whole list of the state")
-    counted = (value.acknowledged, value.voided, value.denied)
-    if exchanges != [value.exchanges, value.rows, value.size_bytes] or (
-        tuple(totals.values()) != counted
+            totals[subkind] += line.count
+    if not matches_head(grant.events, event_ids):
+        raise InvalidProof(
+            "timeline", "its events do not match the list that the state commits to"
+        )
+    if not matches_head(grant.receipts, receipt_items):
+        raise InvalidProof(
+            "timeline", "its receipts do not match the list that the state commits to"
+        )
+    expected_totals = (grant.acknowledged, grant.voided, grant.denied)
+    if exchanges != [grant.exchanges, grant.rows, grant.size_bytes] or (
+        tuple(totals.values()) != expected_totals
     ):
-        raise ProofRefused("timeline", "its records do not add up to the grant's counts")
+        raise InvalidProof("timeline", "its records do not add up to the grant's counts")
 
 
-def line_about(value: Grant, record: Record) -> tuple[int, Any]:
-    """Return a record's line about the grant, and its number from 0.
+def find_grant_line(grant: Grant, record: Record) -> tuple[int, Any]:
+    """Return the zero-based index and the content of a record's line for the grant.
 
-    Raises ProofRefused or Malformed. Another department may write denials that name the grant; they
-    do not count.
+    Lines by the wrong author are ignored, since any department can write denials that reference it.
+
+    Raises:
+        InvalidProof: The record has no such line.
+        Malformed: Its body cannot be decoded.
     """
     header = record.header
-    known = CONTRACTS.get(header.kind)
-    if known is None:
-        raise ProofRefused("timeline", f"there is no kind of record {header.kind}")
-    author = value.request.provider
+    contract = CONTRACTS.get(header.kind)
+    if contract is None:
+        raise InvalidProof("timeline", f"unknown record kind {header.kind}")
+    author = grant.request.provider
     if header.kind == "exchange.acknowledgements":
-        author = value.consumer
+        author = grant.consumer
     if header.department == author:
-        for number, line in enumerate(known.body.decode(bytes(header.body)).lines):
-            if line.grant_id == value.grant_id:
-                return number, line
-    raise ProofRefused("timeline", f"record {record.record_id.hex()} says nothing of this grant")
+        for line_index, line in enumerate(contract.body.decode(bytes(header.body)).lines):
+            if line.grant_id == grant.grant_id:
+                return line_index, line
+    raise InvalidProof("timeline", f"record {record.record_id.hex()} has no line for this grant")

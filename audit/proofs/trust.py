@@ -1,10 +1,11 @@
-"""Voters that may certify a checkpoint, from the genesis along the voter chain.
+"""The trust root for proofs: who may certify a checkpoint, from the genesis and the voter chain.
 
-The chain consists of the blocks that changed the voters, each with a certificate, in a file that
-many proofs share. Without changes it is empty and can be left out. A block counts if enough of the
-voters before it signed it. If it changes the voters, enough of the new ones must also have signed
-(`ledger.checkpoints`). Each change is checked against the voters after the previous change. So if
-two chains part, the voters at that point signed both, and those who did so lie.
+The voter chain is a file, shared by many proofs, of the blocks that changed the voters and their
+certificates. If there were no changes, it is empty and can be omitted. A block is trusted if a
+quorum of the voters before it signed it; if it changes the voters, a quorum of the new ones must
+have signed too (`ledger.checkpoints`). Each change is verified against the voters after the
+previous one. So if two chains diverge, the voters at that point certified both, and those who
+signed both are Byzantine.
 """
 
 from collections.abc import Sequence
@@ -13,10 +14,10 @@ from dataclasses import dataclass
 from audit.proofs.format import (
     BlockPart,
     CertificatePart,
-    ProofRefused,
+    InvalidProof,
     StatePart,
     VoterChain,
-    accept_one_spelling,
+    decode_canonical_json,
 )
 from contracts.consortium import check_genesis, parse_node
 from contracts.state import node_key
@@ -36,114 +37,123 @@ from ledger.tree import hashes_of, leaf_hash
 from ledger.types import LeafIndex, NodeId, TreeSize
 
 CHAIN_BYTES_MAX = 64 * 1024 * 1024
-"""Limit of a voter chain's file, in bytes of JSON."""
+"""Maximum size of a voter chain file."""
 
-_GIVE_CHAIN = (
-    "If the voters have changed since genesis, give the ledger's newest voter chain with --voters; "
-    "`concordat audit prove voters` makes it."
+_VOTER_CHAIN_REMEDY = (
+    "If the voters have changed since genesis, pass the ledger's newest voter chain with "
+    "--voters. `concordat audit prove voters` creates it."
 )
 
 
 @dataclass(frozen=True, slots=True)
 class CertifiedBlock:
-    """A block with a valid certificate. voters: how many nodes may sign it."""
+    """A block with a valid certificate. `voters` is the number of nodes eligible to sign it."""
 
     certificate: Certificate
     header: BlockHeader
     voters: int
 
 
-class Trust:
-    """A genesis that every founder signed, and the known changes of voters since."""
+class TrustRoot:
+    """A verified genesis, and the known voter changes since then."""
 
     def __init__(self, genesis: GenesisFile, chain: bytes | None = None) -> None:
-        """Check genesis and chain. chain: a voter chain's file. Raises ProofRefused."""
+        """Verify the genesis and, if given, a voter chain file. Raises InvalidProof if invalid."""
         try:
             genesis.check()
             check_genesis(genesis.genesis)
         except LedgerError as error:
-            raise ProofRefused(error.what, error.why, remedy=error.remedy) from None
+            raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
         self.genesis = genesis
-        self._sets = [(0, VoterSets(genesis.genesis.voters))]
-        self._owners: dict[NodeId, str] = {
+        self._voter_history = [(0, VoterSets(genesis.genesis.voters))]
+        self._departments: dict[NodeId, str] = {
             node.node_id: entry.department
             for entry in genesis.genesis.departments
             for node in entry.nodes
         }
         if chain is not None:
-            self._follow(chain)
+            self._apply_chain(chain)
 
     @property
     def ledger_ids(self) -> tuple[bytes, ...]:
-        """The ids of the ledgers that the genesis' one continues, and its own."""
+        """The ids of the predecessor ledgers, followed by this ledger's id."""
         return tuple(file.ledger_id for file in self.genesis.lineage)
 
-    def owner(self, node_id: NodeId) -> str:
-        """Return the department that answers for a node, or the node's short id if unknown."""
-        return self._owners.get(node_id) or f"node {node_id.hex()[:16]}…"
+    def department_of(self, node_id: NodeId) -> str:
+        """Return the department responsible for a node, or the abbreviated node id if unknown."""
+        return self._departments.get(node_id) or f"node {node_id.hex()[:16]}…"
 
-    def certified(self, certificate: CertificatePart, block: BlockPart) -> CertifiedBlock:
-        """Check a block's certificate. Raises ProofRefused or another LedgerError."""
-        made = self._certificate(certificate)
-        header = self._header(block, made)
-        sets = required_sets(self._before(header.height), header.voters)
+    def verify_block(self, certificate: CertificatePart, block: BlockPart) -> CertifiedBlock:
+        """Verify a block header and its certificate. Raises a LedgerError if either is invalid."""
+        full_certificate = self._build_certificate(certificate)
+        header = self._verify_header(block, full_certificate)
+        sets = required_sets(self._voters_before(header.height), header.voters)
         try:
-            self._check(made, sets)
+            self._check_quorum(full_certificate, sets)
         except CertificateRefused as error:
-            raise ProofRefused(error.what, error.why, remedy=_GIVE_CHAIN) from None
-        return CertifiedBlock(made, header, len({node for voters in sets for node in voters}))
+            raise InvalidProof(error.what, error.why, remedy=_VOTER_CHAIN_REMEDY) from None
+        return CertifiedBlock(
+            full_certificate, header, len({node for voters in sets for node in voters})
+        )
 
-    def vouched(self, certificate: Certificate) -> int:
-        """Check a certificate without its block's header. Returns how many nodes may sign it.
+    def verify_certificate(self, certificate: Certificate) -> int:
+        """Verify a certificate without its block header, and return the number of eligible signers.
 
-        The voter chain tells whether the block changed the voters. Raises ProofRefused.
+        The voter chain determines whether the block changed the voters.
+
+        Raises:
+            InvalidProof: The certificate is invalid.
         """
         height = certificate.height
-        sets = required_sets(self._before(height), self._before(height + 1))
+        sets = required_sets(self._voters_before(height), self._voters_before(height + 1))
         try:
-            self._check(certificate, sets)
+            self._check_quorum(certificate, sets)
         except CertificateRefused as error:
-            raise ProofRefused(error.what, error.why, remedy=_GIVE_CHAIN) from None
+            raise InvalidProof(error.what, error.why, remedy=_VOTER_CHAIN_REMEDY) from None
         return len({node for voters in sets for node in voters})
 
-    def _check(self, certificate: Certificate, sets: Sequence[Sequence[NodeId]]) -> None:
+    def _check_quorum(self, certificate: Certificate, sets: Sequence[Sequence[NodeId]]) -> None:
         check_certificate(
             certificate,
             ledger_id=self.genesis.ledger_id,
             voter_sets=sets,
-            lying_voters=self.genesis.genesis.lying_voters,
+            byzantine_voters=self.genesis.genesis.byzantine_voters,
         )
 
-    def _follow(self, chain: bytes) -> None:
-        parsed = accept_one_spelling(
+    def _apply_chain(self, chain: bytes) -> None:
+        parsed = decode_canonical_json(
             chain, VoterChain, what="voter chain", bytes_max=CHAIN_BYTES_MAX
         )
         if parsed.ledger_id != self.genesis.ledger_id.hex():
-            raise ProofRefused("voter chain", "it is another ledger's")
+            raise InvalidProof("voter chain", "it belongs to a different ledger")
         try:
             for change in parsed.changes:
-                found = self.certified(change.certificate, change.block)
-                height, before = self._sets[-1]
-                if found.header.height <= height or found.header.voters == before:
-                    raise ProofRefused("voter chain", "a block of it changes nothing")
+                block = self.verify_block(change.certificate, change.block)
+                height, previous_voters = self._voter_history[-1]
+                if block.header.height <= height or block.header.voters == previous_voters:
+                    raise InvalidProof(
+                        "voter chain", "one of its blocks does not change the voters"
+                    )
                 for part in change.nodes:
-                    value = state_value(
-                        found.header, node_key(bytes.fromhex(part.node_id)), part.state
+                    value = verify_state_value(
+                        block.header, node_key(bytes.fromhex(part.node_id)), part.state
                     )
                     if value is None:
-                        raise ProofRefused("voter chain", f"there is no node {part.node_id}")
-                    known = parse_node(value)
-                    self._owners.setdefault(bytes.fromhex(part.node_id), known.department)
-                self._sets.append((found.header.height, found.header.voters))
+                        raise InvalidProof("voter chain", f"there is no node {part.node_id}")
+                    node_state = parse_node(value)
+                    self._departments.setdefault(bytes.fromhex(part.node_id), node_state.department)
+                self._voter_history.append((block.header.height, block.header.voters))
         except LedgerError as error:
-            raise ProofRefused(error.what, error.why, remedy=error.remedy) from None
+            raise InvalidProof(error.what, error.why, remedy=error.remedy) from None
 
-    def _before(self, height: int) -> VoterSets:
-        """Return the known voters in force before the block at `height`."""
-        return next(sets for changed, sets in reversed(self._sets) if changed < height)
+    def _voters_before(self, height: int) -> VoterSets:
+        """Return the known voter sets that were active before the block at `height`."""
+        return next(
+            sets for change_height, sets in reversed(self._voter_history) if change_height < height
+        )
 
-    def _certificate(self, part: CertificatePart) -> Certificate:
-        """Build the certificate. Its signers must be sorted, for one spelling."""
+    def _build_certificate(self, part: CertificatePart) -> Certificate:
+        """Build the certificate. Canonical encoding requires its signers to be sorted."""
         checkpoint = Checkpoint(self.genesis.ledger_id, part.height, part.tree_size, part.root)
         cosignatures = [
             Cosignature(bytes.fromhex(entry.node_id), entry.timestamp_s, entry.signature)
@@ -151,11 +161,11 @@ class Trust:
         ]
         ids = [entry.node_id for entry in cosignatures]
         if ids != sorted(set(ids)):
-            raise ProofRefused("certificate", "its signers are not sorted and unique")
+            raise InvalidProof("certificate", "its signers are not sorted and unique")
         return Certificate.of(checkpoint, cosignatures)
 
-    def _header(self, part: BlockPart, certificate: Certificate) -> BlockHeader:
-        """Check that the header is the certified tree's last leaf."""
+    def _verify_header(self, part: BlockPart, certificate: Certificate) -> BlockHeader:
+        """Verify that the header is the certified tree's last leaf, and parse it."""
         header = parse_block_header(part.header)
         size = certificate.tree_size
         if (
@@ -164,7 +174,7 @@ class Trust:
             or header.height == 0
             or header.tree_size + header.record_count + 1 != size
         ):
-            raise ProofRefused("block header", "it is not that of the certified block")
+            raise InvalidProof("block header", "it is not the header of the certified block")
         check_inclusion(
             leaf_hash=leaf_hash(part.header),
             leaf_index=LeafIndex(size - 1),
@@ -175,9 +185,13 @@ class Trust:
         return header
 
 
-def state_value(header: BlockHeader, key: bytes, part: StatePart) -> bytes | None:
-    """Return the proved value of `key` in the block's state, or None. Raises a LedgerError."""
-    other = None if part.other is None else OtherLeaf(part.other.place, part.other.value_hash)
+def verify_state_value(header: BlockHeader, key: bytes, part: StatePart) -> bytes | None:
+    """Verify a state proof, and return the value of `key`, or None if it is absent.
+
+    Raises:
+        LedgerError: The proof does not lead to the block's state root.
+    """
+    other = None if part.other is None else OtherLeaf(part.other.key_hash, part.other.value_hash)
     proof = StateProof(tuple(hashes_of(part.siblings)), other)
     if part.value is None:
         check_absence(header.state_root, key, proof)

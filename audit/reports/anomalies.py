@@ -14,7 +14,7 @@ from typing import Literal, NamedTuple
 
 from audit.reports.usage_stats import GrantNames, Usage
 from contracts.calendars import WorkingDays
-from contracts.inquiries import QuestionState
+from contracts.inquiries import InquiryState
 
 HOUR_MS = 3_600_000
 DAY_HOURS = 24
@@ -238,7 +238,7 @@ def new_fields(
     )
 
 
-def unasked(found: Iterable[Alert], questions: Iterable[QuestionState], *, own: str) -> list[Alert]:
+def unasked(found: Iterable[Alert], questions: Iterable[InquiryState], *, own: str) -> list[Alert]:
     """Return the alerts that no question settles for a department.
 
     A question is about the topic and the grant that it names. Without a grant it is about all that
@@ -249,10 +249,10 @@ def unasked(found: Iterable[Alert], questions: Iterable[QuestionState], *, own: 
     """
     newest: dict[tuple[str, ...], int] = {}
     for each in questions:
-        asked = each.asked
+        asked = each.body
         grant = () if asked.grant_id is None else (asked.topic, asked.grant_id.hex())
-        about = each.act.department, asked.department, *grant
-        newest[about] = max(newest.get(about, 0), each.act.time_ms)
+        about = each.event.department, asked.department, *grant
+        newest[about] = max(newest.get(about, 0), each.event.time_ms)
 
     def is_settled(alert: Alert) -> bool:
         line, who = alert.line, alert.explains

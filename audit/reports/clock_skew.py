@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from statistics import median_low
 
-from audit.evidence.forks import Readable, all_leaves
+from audit.evidence.forks import KeyValueReader, iter_all_leaves
 from audit.evidence.statements import Signatories
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
@@ -43,7 +43,7 @@ class ClockSample:
         return self.block_ms - 1_000 * self.median_s
 
 
-def readings(source: Readable, signatories: Signatories) -> Iterator[ClockSample]:
+def readings(source: KeyValueReader, signatories: Signatories) -> Iterator[ClockSample]:
     """Read the clocks of every kept certificate whose block is present, in order.
 
     signatories: the known nodes. Signatures of other nodes are skipped. Raises Malformed if the
@@ -57,7 +57,7 @@ def readings(source: Readable, signatories: Signatories) -> Iterator[ClockSample
         except Malformed:
             continue
         certificates[certificate.height] = certificate
-    for data in all_leaves(source):
+    for data in iter_all_leaves(source):
         leaf = parse_any_leaf(data)
         if isinstance(leaf, BlockHeader) and leaf.height in certificates:
             found = _reading(leaf, certificates[leaf.height], signatories)

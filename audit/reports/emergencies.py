@@ -6,7 +6,7 @@ The state is replayed from the leaves, so none can be left out. The ledger itsel
 
 from dataclasses import dataclass
 
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from audit.ledger_reader import whole_blocks
 from audit.verify.replay import Replay
 from contracts.grants import Grant, parse_grant
@@ -45,7 +45,7 @@ class Emergencies:
         return "review-missing" if late else "awaiting-review"
 
 
-def emergencies(source: Readable, genesis: GenesisFile) -> Emergencies:
+def emergencies(source: KeyValueReader, genesis: GenesisFile) -> Emergencies:
     """Find every emergency of a ledger. Raises Malformed or BadSignature if a leaf is invalid."""
     replay = Replay(genesis, derive=False)
     for header, records in whole_blocks(source):

@@ -92,13 +92,13 @@ class Stopped:
 class Onward:
     """A case of onward sharing that a person should look into.
 
-    code: `origin-ended` is derived data whose origin no longer allows it, so the contracts allow no
-    exchange. `undeclared` is a dataset with fields that its publisher had received before, and that
-    is not offered as derived: a reason to ask. fields: in question. allowed: whether that grant
-    allows onward sharing.
+    code: `origin-grant-invalid` is derived data whose origin no longer allows it, so the contracts
+    allow no exchange. `undeclared` is a dataset with fields that its publisher had received before,
+    and that is not offered as derived: a reason to ask. fields: in question. allowed: whether that
+    grant allows onward sharing.
     """
 
-    code: Literal["origin-ended", "undeclared"]
+    code: Literal["origin-grant-invalid", "undeclared"]
     department: str
     dataset: str
     origin: str
@@ -324,7 +324,7 @@ class Sharing:
         """List derived data whose origin has ended, and data that may be shared on undeclared."""
         found = [
             Onward(
-                code="origin-ended",
+                code="origin-grant-invalid",
                 department=name.split("/")[0],
                 dataset=name,
                 origin=self.grants[grant_id]["dataset"],

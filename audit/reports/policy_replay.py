@@ -1,9 +1,9 @@
 """A second evaluation of every automatic decision in a ledger, by the policy that it cites.
 
-The ledger is replayed. At each `grant.permit` and `grant.forbid` the cited document is evaluated
-again (`audit.cedar`), with the pending request and the dataset as they were then. A decision that
-its policy does not support is a finding. The ledger itself is not checked; `audit.verify.verifier`
-does that first.
+The ledger is replayed. At each `grant.permit` and `grant.forbid` the cited document is
+evaluated again (`audit.cedar`), with the pending request and the dataset as they were then. A
+decision that its policy does not support is a finding. The ledger itself is not checked;
+`audit.verify.verifier` does that first.
 """
 
 from collections.abc import Mapping
@@ -11,11 +11,11 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from audit.cedar import PolicyResult, decide
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from audit.ledger_reader import whole_blocks
 from audit.verify.replay import Replay
-from contracts.catalogue import dataset
-from contracts.grants import grant
+from contracts.catalogue import get_dataset
+from contracts.grants import get_grant
 from contracts.policies import GrantForbid, GrantPermit
 from contracts.registry import CONTRACTS
 from contracts.state import View
@@ -46,7 +46,7 @@ class Automatic:
         return self.said == self.found
 
 
-def automatic_decisions(source: Readable, genesis: GenesisFile) -> list[Automatic]:
+def automatic_decisions(source: KeyValueReader, genesis: GenesisFile) -> list[Automatic]:
     """Evaluate every automatic decision again, in order. Raises Malformed if a leaf is invalid."""
     replay = Replay(genesis, derive=False)
     documents: dict[bytes, bytes] = {}
@@ -96,7 +96,7 @@ def _in_block(
     for record in records:
         if record.header.kind in KINDS:
             found.append(_again(documents, _Before(view, execution), record, header.height))
-        execution.judge(Candidate(record, "", signature_valid=True))
+        execution.execute_record(Candidate(record, "", signature_valid=True))
     return found
 
 
@@ -122,11 +122,11 @@ def _again(
 def _decision(
     documents: Mapping[bytes, bytes], before: View, body: GrantPermit | GrantForbid
 ) -> PolicyResult:
-    known = grant(before, body.grant_id)
+    known = get_grant(before, body.grant_id)
     if known is None or known.pending is None:
         return PolicyResult("steward")
-    asked = known.asked
-    offered = dataset(before, asked.provider, asked.dataset)
+    asked = known.latest_request
+    offered = get_dataset(before, asked.provider, asked.dataset)
     document = documents.get(body.citation.document)
     if offered is None or document is None:
         return PolicyResult("steward")

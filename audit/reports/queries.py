@@ -244,7 +244,7 @@ QUESTIONS: dict[str, NamedQuery] = {
                     lambda name: name IS DISTINCT FROM subject_field
                       AND NOT list_contains(coalesce(seen, []), name)), ',') AS unread
            FROM datasets LEFT JOIN given USING (dataset) LEFT JOIN about USING (dataset)
-           WHERE (status = 'offered' OR answers > 0) AND dataset NOT LIKE '%/uses-of-data'
+           WHERE (status = 'offered' OR answers > 0) AND dataset NOT LIKE '%/access-log'
            ORDER BY people_at_most DESC, answers DESC, dataset""",
         period=True,
         items=True,

@@ -18,7 +18,7 @@ that one of them might complete is not called a gap.
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from audit.ledger_reader import ITEM_OF, Grants, ItemPlace, blocks, items_of, lines
 from contracts.exchanges import (
     Acknowledgement,
@@ -29,7 +29,7 @@ from contracts.exchanges import (
     Void,
     parse_item,
 )
-from contracts.limits import Limits, stepped
+from contracts.limits import Limits, round_up_count
 from contracts.refusals import Explanation
 from ledger.blocks import BlockHeader
 from ledger.errors import Malformed
@@ -133,7 +133,7 @@ class _Exchange:
     void: tuple[Void, ItemPlace] | None = None
 
 
-def reconcile(source: Readable, *, grace_ms: int = GRACE_MS) -> Reconciliation:
+def reconcile(source: KeyValueReader, *, grace_ms: int = GRACE_MS) -> Reconciliation:
     """Compare both halves of every exchange in a ledger. Raises Malformed if it lacks a block.
 
     grace_ms: how long a receipt may wait for its acknowledgement, by the ledger's own time.
@@ -172,7 +172,7 @@ def _check_hours(
     """Add a gap for receipts outside the hours that their grant allows, by the block's time."""
     for line in lines(record):
         hours = grants.limits(line).hours if isinstance(line, ReceiptLine) else None
-        if hours is not None and not hours.contain(header.time_ms):
+        if hours is not None and not hours.contains(header.time_ms):
             place = ItemPlace(record.record_id, line.grant_id, header.height, header.time_ms)
             found.gaps.append(_gap("outside-hours", b"", place, grants, f"{line.count} receipts"))
 
@@ -248,7 +248,7 @@ def _subjects_fault(receipt: Receipt, limits: Limits) -> str | None:
     Returns the code of a gap, or None. Only the provider's tags show if several exchanges were
     about the same subjects.
     """
-    if limits.subjects_max and receipt.subjects > stepped(limits.subjects_max):
+    if limits.subjects_max and receipt.subjects > round_up_count(limits.subjects_max):
         return "too-many-subjects"
     limited = bool(limits.subjects_max or limits.subjects_named)
     return "subjects-unsaid" if limited and receipt.rows and not receipt.subjects else None

@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from audit.ledger_reader import Grants, ItemPlace, attachment, blocks, items_of, lines, read_item
 from audit.openings import Asked, Opening
 from contracts.catalogue import (
@@ -29,10 +29,10 @@ from contracts.exchanges import (
     subjects_root,
 )
 from contracts.grants import GrantRequest
-from contracts.limits import stepped
+from contracts.limits import round_up_count
 from contracts.refusals import Explanation
 from contracts.registry import CONTRACTS
-from contracts.subjects import proved_tag
+from contracts.subjects import verify_tag_proof
 from ledger.codec import encode
 from ledger.records import Record
 
@@ -156,7 +156,7 @@ class _Receipted:
 class _Descriptions:
     """The newest description of each dataset while the ledger is read."""
 
-    def __init__(self, source: Readable) -> None:
+    def __init__(self, source: KeyValueReader) -> None:
         self._source = source
         self._known: dict[tuple[str, str], Description | None] = {}
 
@@ -173,7 +173,7 @@ class _Descriptions:
         return self._known.get((wanted.provider, wanted.dataset))
 
 
-def recount(source: Readable, openings: Iterable[Opening]) -> Recount:
+def recount(source: KeyValueReader, openings: Iterable[Opening]) -> Recount:
     """Count the data subjects of every limited grant in a ledger again.
 
     openings: from the providers, in any order, read once. Raises Malformed if one is invalid.
@@ -218,7 +218,7 @@ def recount(source: Readable, openings: Iterable[Opening]) -> Recount:
     return found
 
 
-def _receipts(source: Readable, grants: Grants, found: Recount) -> Iterator[_Receipted]:
+def _receipts(source: KeyValueReader, grants: Grants, found: Recount) -> Iterator[_Receipted]:
     """Yield the receipts under grants that limit data subjects in any version, in order."""
     descriptions = _Descriptions(source)
     order = 0
@@ -264,7 +264,7 @@ def _open(
 ) -> None:
     """Check one exchange's tags and query against its receipt."""
     tags = [bytes.fromhex(tag) for tag in opening.tags]
-    receipt, said = known.receipt, stepped(len(tags))
+    receipt, said = known.receipt, round_up_count(len(tags))
     root = subjects_root(known.ledger_id, bytes.fromhex(opening.blinding), tags, count=said)
     if not tags and receipt.subjects_root == _NOBODY:
         root, said = _NOBODY, 0
@@ -324,7 +324,7 @@ def _proved(known: _Receipted, asked: Asked, named: frozenset[str]) -> set[bytes
     if known.key is None:
         return set()
     return {
-        proved_tag(known.key, known.place.grant_id, each, bytes.fromhex(asked.proofs[each]))
+        verify_tag_proof(known.key, known.place.grant_id, each, bytes.fromhex(asked.proofs[each]))
         for each in named & asked.proofs.keys()
     }
 

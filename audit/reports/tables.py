@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from audit.ledger_reader import ITEM_OF, read_item
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import read_leaves
-from audit.verify.spill import Scratch
+from audit.verify.spill import ScratchStore
 from contracts.admin_events import AdminEvent
 from contracts.catalogue import Dataset, parse_dataset
 from contracts.consortium import parse_member
@@ -26,7 +26,7 @@ from contracts.exchanges import (
     Void,
 )
 from contracts.grants import Grant, GrantAmend, GrantApprove, GrantRequest, parse_grant
-from contracts.inquiries import QuestionState, parse_question
+from contracts.inquiries import InquiryState, parse_inquiry
 from contracts.registry import CONTRACTS
 from contracts.usage_index import IndexState, parse_index
 from ledger.attachments import parse_items
@@ -138,7 +138,7 @@ SCHEMA: dict[str, tuple[tuple[str, str, str], ...]] = {
         ("authoritative", _BOOL, "whether it is the source that others copy"),
         ("subject_field", _TEXT, "the field that says whom a row is about"),
         ("derived_from", _TEXT, "grants under which its data was received, separated by commas"),
-        ("carried", _TEXT, "by nodes, or elsewhere: by an exchange of its publisher's own"),
+        ("delivery", _TEXT, "nodes, or external: through the publisher's own system"),
         ("published_ms", _INT, "when it was first offered"),
     ),
     "node_acts": (
@@ -230,12 +230,12 @@ class Tables:
 
 
 def make_tables(
-    source: Readable,
+    source: KeyValueReader,
     genesis: GenesisFile,
     *,
     height_max: int | None = None,
     exchanges: bool = True,
-    scratch: Scratch | None = None,
+    scratch: ScratchStore | None = None,
     keep: Callable[[dict[str, list[Row]]], None] | None = None,
 ) -> Tables:
     """Execute the ledger again and make tables of it. Raises Malformed if a leaf is invalid.
@@ -264,7 +264,7 @@ def make_tables(
             writer.record(leaf.parsed, index, record)
         records = []
         if scratch is not None and replay.is_full:
-            scratch.write(replay.unsaved())
+            scratch.write(replay.take_unsaved())
         if keep is not None and made.held() > ROWS_HELD_MAX:
             made.release(keep)
     tip = replay.tip
@@ -351,7 +351,7 @@ class TableWriter:
                 name = key.removeprefix(b"department/").decode("ascii")
                 self._rows["departments"].append((name, known_as.title, known_as.status))
             elif key.startswith(b"question/"):
-                self._rows["questions"].append(_question(parse_question(value)))
+                self._rows["questions"].append(_question(parse_inquiry(value)))
             elif key.startswith(b"index/"):
                 self._rows["indexes"].append(_index(parse_index(value)))
         for grant_id, versions in self._versions.items():
@@ -457,20 +457,20 @@ def _dataset(value: Dataset, published_ms: int) -> Row:
         value.offer.authoritative,
         value.subject_field,
         ",".join(grant_id.hex() for grant_id in value.offer.derived_from),
-        value.offer.carried,
+        value.offer.delivery,
         published_ms,
     )
 
 
 def _index(value: IndexState) -> Row:
-    index, act = value.index, value.act
+    index, act = value.index, value.event
     counted = (",".join(value.confirmed), ",".join(value.differing))
     return (act.department, index.until_ms, act.time_ms, index.unopened, *counted)
 
 
-def _question(value: QuestionState) -> Row:
-    asked, act, answer = value.asked, value.act, value.answer
+def _question(value: InquiryState) -> Row:
+    asked, act, answer = value.body, value.event, value.reply
     grant_id = None if asked.grant_id is None else asked.grant_id.hex()
-    about = (value.question_id.hex(), asked.department, asked.topic, grant_id, asked.since_ms)
-    said = (None, None) if answer is None else (answer.act.time_ms, answer.reason)
+    about = (value.inquiry_id.hex(), asked.department, asked.topic, grant_id, asked.since_ms)
+    said = (None, None) if answer is None else (answer.event.time_ms, answer.reason)
     return (*about, act.department, act.time_ms, asked.reason, *said)

@@ -1,51 +1,56 @@
-"""Choice of the authorities whose certificates a node may show."""
+"""Selection of the certificate authorities (CAs) used to verify a node's TLS certificate."""
 
 import os
 import ssl
 
 import httpx2
 
-UNTRUSTED = "Name your authority's certificate, a PEM file: --ca FILE, or SSL_CERT_FILE."
-"""The remedy if no known authority issued a node's certificate."""
+UNTRUSTED_REMEDY = "Specify your CA certificate as a PEM file, with --ca FILE or SSL_CERT_FILE."
+"""The remedy for a certificate that no trusted CA issued."""
 
-_WRONG_HOST = "Give --url with the host name that is in the node's certificate."
+_WRONG_HOST_REMEDY = "Use the host name from the node's certificate in --url."
 
 _REMEDIES = {
-    9: "Set this machine's clock. If it is right, ask the node's operator.",  # CERT_NOT_YET_VALID
+    # CERT_NOT_YET_VALID
+    9: "Check this machine's clock. If it is correct, contact the node's operator.",
     10: (  # CERT_HAS_EXPIRED
-        "Is this machine's clock right? Then the node's operator has to renew http.tls_certificate."
+        "Check this machine's clock. If it is correct, the node's operator must renew "
+        "http.tls_certificate."
     ),
-    62: _WRONG_HOST,  # HOSTNAME_MISMATCH
-    64: _WRONG_HOST,  # IP_ADDRESS_MISMATCH
+    62: _WRONG_HOST_REMEDY,  # HOSTNAME_MISMATCH
+    64: _WRONG_HOST_REMEDY,  # IP_ADDRESS_MISMATCH
 }
 """Remedies by OpenSSL's certificate verification code (`X509_V_ERR_*`)."""
 
 
-class AuthoritiesUnusable(ValueError):
-    """SSL_CERT_FILE or SSL_CERT_DIR names nothing that has certificates."""
+class InvalidCaBundle(ValueError):
+    """SSL_CERT_FILE or SSL_CERT_DIR does not point to any CA certificates."""
 
-    remedy = UNTRUSTED
+    remedy = UNTRUSTED_REMEDY
 
 
-def authorities(url: str) -> ssl.SSLContext | bool:
-    """Return the value of httpx2's `verify` for a node's address. Raises AuthoritiesUnusable.
+def load_ca_bundle(url: str) -> ssl.SSLContext | bool:
+    """Return the value of httpx2's `verify` argument for a node's URL.
 
-    These are the authorities in SSL_CERT_FILE or SSL_CERT_DIR, or else those of the system.
+    The trusted CAs are those in SSL_CERT_FILE or SSL_CERT_DIR, or else the system's.
+
+    Raises:
+        InvalidCaBundle: The certificates cannot be loaded.
     """
     if url.startswith("http:"):
-        return False  # to load certificates takes longer than a call
+        return False  # plain HTTP needs no CAs, and loading them takes longer than a request
     try:
         return httpx2.create_ssl_context()
     except OSError as error:
-        named = os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR")
-        raise AuthoritiesUnusable(f"{named} has no certificate of an authority: {error}") from None
+        bundle_path = os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR")
+        raise InvalidCaBundle(f"{bundle_path} contains no CA certificate: {error}") from None
 
 
-def remedy_for(error: httpx2.HTTPError) -> str | None:
-    """Return the remedy for a node's refused certificate. Returns None for any other error."""
+def get_tls_remedy(error: httpx2.HTTPError) -> str | None:
+    """Return the remedy for a TLS certificate error, or None for any other error."""
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, ssl.SSLCertVerificationError):
-            return _REMEDIES.get(cause.verify_code, UNTRUSTED)
+            return _REMEDIES.get(cause.verify_code, UNTRUSTED_REMEDY)
         cause = cause.__cause__ or cause.__context__
     return None

@@ -1,7 +1,8 @@
-"""A data directory as a source. Its files are checked in place, and read through a private copy.
+"""A ledger source that reads a node's data directory through a private copy.
 
-Opening a LevelDB store writes to it, so it is never opened in place. Tables are hard-linked into a
-temporary folder, because LevelDB never changes one in place. Everything else is copied.
+The files are verified in place, but opening a LevelDB store writes to it, so only the copy is
+opened. Table files are immutable and are hard-linked into a temporary directory. All other files
+are copied.
 """
 
 import os
@@ -12,27 +13,33 @@ from pathlib import Path
 from typing import Any
 
 from audit.sources import leveldb
-from audit.sources.leveldb_files import check_files, drop_foreign_tables
-from audit.verify.verifier import Unreadable
+from audit.sources.leveldb_files import check_files, delete_unreferenced_tables
+from audit.verify.verifier import SourceUnreadable
 
 
 class DirectorySource:
     """A stopped node's data directory, or a copy of one. Use as a context manager."""
 
-    whole = True
+    is_full_store = True
 
-    def __init__(self, folder: Path, *, check: bool = True, copy_to: Path | None = None) -> None:
-        """Check the files if `check`, and open a private copy in copy_to.
+    def __init__(self, directory: Path, *, check: bool = True, copy_to: Path | None = None) -> None:
+        """Open a private copy of the store.
 
-        By default the copy is among temporary files. Raises Unreadable if there is no store, or
-        LevelDB cannot open its copy.
+        Args:
+            check: Whether to verify the files against their checksums first.
+            copy_to: Where to create the copy; by default the system's temporary directory.
+
+        Raises:
+            SourceUnreadable: The directory contains no store, or LevelDB cannot open the copy.
         """
-        self._folder = folder
+        self._directory = directory
         try:
-            (folder / "CURRENT").stat()  # from Python 3.14 on, is_file() hides a missing permission
+            (directory / "CURRENT").stat()  # since Python 3.14, is_file() hides permission errors
         except FileNotFoundError:
-            raise Unreadable(f"{folder} is no data directory: it has no file CURRENT") from None
-        self._damages = list(check_files(folder)) if check else []
+            raise SourceUnreadable(
+                f"{directory} is not a data directory: it has no CURRENT file"
+            ) from None
+        self._corruptions = list(check_files(directory)) if check else []
         self._copy = Path(tempfile.mkdtemp(prefix="concordat-audit-", dir=copy_to))
         try:
             self._db: Any = self._open()
@@ -47,57 +54,57 @@ class DirectorySource:
         self.close()
 
     def close(self) -> None:
-        """Remove the private copy."""
+        """Close and delete the private copy."""
         if self._db is not None:
             self._db.close()
         shutil.rmtree(self._copy, ignore_errors=True)
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value at `key`, or None. Raises Unreadable."""
+        """Return the value at `key`, or None."""
         try:
-            value: bytes | None = self._opened().get(key, verify_checksums=True)
+            value: bytes | None = self._get_db().get(key, verify_checksums=True)
         except leveldb.Error as error:
-            raise Unreadable(str(error)) from None
+            raise SourceUnreadable(str(error)) from None
         return value
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys and values with start ≤ key < stop. Raises Unreadable."""
+        """Yield keys and values with start ≤ key < stop, in order."""
         try:
-            with self._opened().iterator(start=start, stop=stop, verify_checksums=True) as found:
-                yield from found
+            with self._get_db().iterator(start=start, stop=stop, verify_checksums=True) as iterator:
+                yield from iterator
         except leveldb.Error as error:
-            raise Unreadable(str(error)) from None
+            raise SourceUnreadable(str(error)) from None
 
-    def damage(self) -> Iterable[tuple[str, str]]:
-        """Yield place and description of every damage in the files."""
-        for damage in self._damages:
-            yield f"file {damage.file}, byte {damage.offset}", damage.what
+    def find_corruption(self) -> Iterable[tuple[str, str]]:
+        """Yield the location and description of each corruption in the store's files."""
+        for corruption in self._corruptions:
+            yield f"file {corruption.file}, byte {corruption.offset}", corruption.description
 
-    def _opened(self) -> Any:
+    def _get_db(self) -> Any:
         if self._db is None:
-            raise Unreadable("LevelDB does not open a copy of it")
+            raise SourceUnreadable("LevelDB cannot open a copy of the store")
         return self._db
 
     def _open(self) -> Any:
-        """Copy and open the store. Returns None if LevelDB refuses and damage was already found."""
-        for path in self._folder.iterdir():
+        """Copy and open the store. Returns None if that fails and corruption was already found."""
+        for path in self._directory.iterdir():
             target = self._copy / path.name
             if path.is_symlink():
-                continue  # it could lead to any file or device of the auditor
+                continue  # it could point to any file or device on the auditor's machine
             if path.suffix in (".ldb", ".sst"):
-                _link(path, target)
+                _link_or_copy(path, target)
             elif path.is_file() and path.name not in ("LOCK", "LOG", "LOG.old"):
                 shutil.copyfile(path, target)
         try:
-            drop_foreign_tables(self._copy)
+            delete_unreferenced_tables(self._copy)
             return leveldb.DB(str(self._copy), create_if_missing=False, paranoid_checks=True)
         except (leveldb.Error, OSError) as error:
-            if self._damages:
+            if self._corruptions:
                 return None
-            raise Unreadable(f"LevelDB does not open it: {error}") from None
+            raise SourceUnreadable(f"LevelDB cannot open the store: {error}") from None
 
 
-def _link(path: Path, target: Path) -> None:
+def _link_or_copy(path: Path, target: Path) -> None:
     try:
         os.link(path, target)
     except OSError:

@@ -1,4 +1,4 @@
-"""A static export as a source (`audit.export`): leaves, attachments and certificates."""
+"""A ledger source that reads leaves, attachments and certificates from a ledger export."""
 
 import os
 import re
@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from pathlib import Path
 
-from audit.sources.safe_open import read_regular
-from audit.verify.verifier import Unreadable
+from audit.sources.safe_open import read_regular_file
+from audit.verify.verifier import SourceUnreadable
 from ledger import store_keys
 from ledger.checkpoints import from_note
 from ledger.errors import Malformed
@@ -15,32 +15,35 @@ from ledger.notes import parse_note
 from ledger.tree import TILE_WIDTH, entries_path, index_path, parse_entries
 
 INDEX_GROUPS_MAX = 7
-"""Groups of three digits in the longest index of a leaf."""
+"""Maximum number of three-digit groups in the path of a leaf index."""
 
 FILE_BYTES_MAX = TILE_WIDTH * (2 + 0xFFFF)
-"""Limit of a file in bytes: the longest bundle of leaves."""
+"""Maximum file size: that of the largest possible entry bundle."""
 
-_AGAIN = "Fetch the folder again, or let `concordat audit export` write another."
+_EXPORT_AGAIN = "Download the export again, or create a new one with `concordat audit export`."
 
 
 class ExportSource:
-    """A folder that `concordat audit export` wrote. Use as a context manager.
+    """A directory written by `concordat audit export`. Use as a context manager.
 
-    All leaves that its checkpoint covers must be there: an incomplete export is no shorter ledger.
+    Every leaf that its checkpoint covers must be present: an incomplete export is an error, not a
+    shorter ledger.
     """
 
-    whole = False
+    is_full_store = False
 
-    def __init__(self, folder: Path) -> None:
-        """Read the checkpoint. Raises Unreadable if there is none."""
-        self._folder = folder
+    def __init__(self, directory: Path) -> None:
+        """Read the export's checkpoint. Raises SourceUnreadable if it is missing or malformed."""
+        self._directory = directory
         try:
-            data = read_regular(folder / "checkpoint", FILE_BYTES_MAX)
+            data = read_regular_file(directory / "checkpoint", FILE_BYTES_MAX)
             checkpoint, _ = from_note(parse_note(data))
         except (OSError, Malformed) as error:
-            raise Unreadable(f"{folder} is no export: its checkpoint: {error}", _AGAIN) from None
-        self._size = checkpoint.tree_size
-        self._bundle: tuple[int, list[bytes]] = (-1, [])
+            raise SourceUnreadable(
+                f"{directory} is not a ledger export: invalid checkpoint: {error}", _EXPORT_AGAIN
+            ) from None
+        self._tree_size = checkpoint.tree_size
+        self._cached_bundle: tuple[int, list[bytes]] = (-1, [])
 
     def __enter__(self) -> "ExportSource":
         return self
@@ -49,15 +52,15 @@ class ExportSource:
         pass
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value at `key`, or None. An export lacks many kinds of keys."""
-        prefix, rest = key[:1], key[1:]
-        if len(rest) != 8:
+        """Return the value at `key`, or None. Most kinds of store keys are not in an export."""
+        prefix, suffix = key[:1], key[1:]
+        if len(suffix) != 8:
             return None
-        number = store_keys.read_number(rest)
+        number = store_keys.read_number(suffix)
         if prefix == store_keys.LEAF:
-            found = self._leaves(number // TILE_WIDTH)
-            place = number % TILE_WIDTH
-            return found[place] if place < len(found) else None
+            leaves = self._read_bundle(number // TILE_WIDTH)
+            offset = number % TILE_WIDTH
+            return leaves[offset] if offset < len(leaves) else None
         if prefix == store_keys.ATTACHED:
             return self._read(f"attached/{index_path(number)}")
         if prefix == store_keys.CERTIFICATE:
@@ -65,11 +68,11 @@ class ExportSource:
         return None
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys and values with start ≤ key < stop."""
+        """Yield keys and values with start ≤ key < stop, in order."""
         for prefix in (store_keys.ATTACHED, store_keys.CERTIFICATE, store_keys.LEAF):
             if start < bytes([prefix[0] + 1]) and prefix < stop:
                 first = store_keys.read_number(start[1:9].ljust(8, b"\0")) if start > prefix else 0
-                for number in self._numbers(prefix, first):
+                for number in self._list_candidates(prefix, first):
                     key = prefix + number.to_bytes(8, "big")
                     if key >= stop:
                         break
@@ -77,29 +80,32 @@ class ExportSource:
                     if value is not None:
                         yield key, value
 
-    def damage(self) -> Iterable[tuple[str, str]]:
-        """Return nothing: an export has no checksums of its own."""
+    def find_corruption(self) -> Iterable[tuple[str, str]]:
+        """Return nothing, because an export has no checksums of its own."""
         return ()
 
-    def _numbers(self, prefix: bytes, first: int) -> Iterable[int]:
-        """Return leaf indexes or heights that may exist, in order. Leaves begin with `first`.
+    def _list_candidates(self, prefix: bytes, first: int) -> Iterable[int]:
+        """Return the leaf indexes or heights to try for a key prefix, in order.
 
-        The checkpoint may claim any size. So a missing leaf ends the scan with an error, and only
-        attachments that exist are looked for.
+        Leaves start at `first`. The checkpoint's tree size is untrusted, so a missing leaf ends the
+        scan with an error, and attachments are found by listing files instead of probing every
+        index.
         """
         if prefix == store_keys.LEAF:
-            return range(first, self._size)
+            return range(first, self._tree_size)
         if prefix == store_keys.ATTACHED:
-            folder = self._folder / "attached"
-            return chain.from_iterable(_indexes(folder, depth) for depth in range(INDEX_GROUPS_MAX))
-        folder = self._folder / "certificates"
-        names = [path.name for path in folder.iterdir()] if folder.is_dir() else []
+            directory = self._directory / "attached"
+            return chain.from_iterable(
+                _list_indexes(directory, depth) for depth in range(INDEX_GROUPS_MAX)
+            )
+        directory = self._directory / "certificates"
+        names = [path.name for path in directory.iterdir()] if directory.is_dir() else []
         return sorted(int(name) for name in names if re.fullmatch("[0-9]{1,19}", name))
 
-    def _leaves(self, number: int) -> list[bytes]:
-        if self._bundle[0] == number:
-            return self._bundle[1]
-        width = min(TILE_WIDTH, self._size - number * TILE_WIDTH)
+    def _read_bundle(self, number: int) -> list[bytes]:
+        if self._cached_bundle[0] == number:
+            return self._cached_bundle[1]
+        width = min(TILE_WIDTH, self._tree_size - number * TILE_WIDTH)
         if width <= 0:
             return []
         data = self._read(entries_path(index=number, width=width))
@@ -107,42 +113,49 @@ class ExportSource:
             data = self._read(entries_path(index=number))
         if data is None:
             name = entries_path(index=number, width=width)
-            raise Unreadable(f"{self._folder} is incomplete: it lacks {name}", _AGAIN)
+            raise SourceUnreadable(
+                f"{self._directory} is incomplete: {name} is missing", _EXPORT_AGAIN
+            )
         try:
-            found = parse_entries(data)[:width]
+            leaves = parse_entries(data)[:width]
         except Malformed as error:
-            raise Unreadable(f"{self._folder}: {error}", _AGAIN) from None
-        if len(found) < width:
-            raise Unreadable(f"{self._folder}: {len(found)} of {width} leaves in a bundle", _AGAIN)
-        self._bundle = (number, found)
-        return found
+            raise SourceUnreadable(f"{self._directory}: {error}", _EXPORT_AGAIN) from None
+        if len(leaves) < width:
+            raise SourceUnreadable(
+                f"{self._directory}: a bundle has {len(leaves)} of {width} leaves", _EXPORT_AGAIN
+            )
+        self._cached_bundle = (number, leaves)
+        return leaves
 
     def _read(self, name: str) -> bytes | None:
         try:
-            return read_regular(self._folder / name, FILE_BYTES_MAX)
+            return read_regular_file(self._directory / name, FILE_BYTES_MAX)
         except FileNotFoundError:
             return None
         except OSError as error:
-            raise Unreadable(f"{self._folder / name}: {error.strerror}") from None
+            raise SourceUnreadable(f"{self._directory / name}: {error.strerror}") from None
 
 
-def _indexes(folder: Path, depth: int, before: int = 0) -> Iterator[int]:
-    """Yield the indexes that files spell so many folders below a folder (`index_path`), in order.
+def _list_indexes(directory: Path, depth: int, parent_index: int = 0) -> Iterator[int]:
+    """Yield, in order, the indexes encoded by file paths `depth` levels down (see `index_path`).
 
-    before: the index that the folder's own path spells. Links to folders are not followed.
+    Symbolic links to directories are not followed.
+
+    Args:
+        parent_index: The leading digits of the index, which the path of `directory` encodes.
     """
     try:
-        with os.scandir(folder) as found:
-            entries = sorted(found, key=lambda entry: entry.name)
+        with os.scandir(directory) as listing:
+            entries = sorted(listing, key=lambda entry: entry.name)
     except FileNotFoundError:
         return
     except OSError as error:
-        raise Unreadable(f"{folder}: {error.strerror}") from None
+        raise SourceUnreadable(f"{directory}: {error.strerror}") from None
     for entry in entries:
         if re.fullmatch("x[0-9]{3}" if depth else "[0-9]{3}", entry.name) is None:
             continue
-        index = 1_000 * before + int(entry.name[-3:])
+        index = 1_000 * parent_index + int(entry.name[-3:])
         if depth and entry.is_dir(follow_symlinks=False):
-            yield from _indexes(folder / entry.name, depth - 1, index)
+            yield from _list_indexes(directory / entry.name, depth - 1, index)
         elif not depth:
             yield index

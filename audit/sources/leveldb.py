@@ -1,7 +1,7 @@
-"""LevelDB's Python package. Only this module knows which of two packages is installed.
+"""Selects the LevelDB binding. Other modules import it from here.
 
 `plyvel` has wheels for CPython 3.11. `plyvel-next`, a maintained fork with the same interface, has
-them for 3.12 and later. Both read and write the same files. Other modules import the names below.
+wheels for 3.12 and later. Both use the same file format.
 """
 
 import sys
@@ -14,8 +14,10 @@ else:
     from plyvel import DB, CorruptionError, Error
 
     COMPRESSION = None
-    """`plyvel` has Snappy built without optimisation, which compresses 60 MB a second and not 690.
-    So stores do without: a bulk receipt then takes half the processor time, and a ledger 1.5 times
-    as much disk space."""
+    """Compression is off because `plyvel` ships an unoptimised Snappy build (60 MB/s instead of
+    690).
+
+    This halves the CPU time of a bulk receipt, at the cost of 1.5 times the disk space.
+    """
 
 __all__ = ["COMPRESSION", "DB", "CorruptionError", "Error"]

@@ -1,19 +1,19 @@
-"""Check of LevelDB's files, byte by byte, against their own checksums, without LevelDB.
+"""Verification of every byte of a LevelDB store against its checksums, without using LevelDB.
 
-LevelDB silently drops a damaged tail of its log, so opening a store proves little. This module
-reads the formats themselves (LevelDB's `doc/log_format.md`, `doc/table_format.md` and version
-edits):
+LevelDB silently drops the corrupt tail of a log, so successfully opening a store proves little.
+This module parses the file formats itself (LevelDB's `doc/log_format.md`, `doc/table_format.md` and
+version edits):
 
-* `CURRENT` must be exactly "MANIFEST-nnnnnn" and a line feed, and that file must exist.
-* A log (`*.log`, `MANIFEST-*`) is blocks of 32 KiB of records: masked CRC-32C (4) ‖ length (2) ‖
-  type (1) ‖ data. If fewer than 7 bytes of a block are left, they are zero.
-* A table (`*.ldb`, `*.sst`) is blocks, each with a type byte and a masked CRC-32C, named by the
-  index and meta-index, and a footer whose padding is zero. Together they cover the whole file.
-  A block of type 1 is compressed with Snappy (its `format_description.txt`).
-* The manifest names the live tables with their sizes, and the oldest live log.
+* `CURRENT` must contain exactly "MANIFEST-nnnnnn" and a line feed, and that file must exist.
+* A log (`*.log`, `MANIFEST-*`) consists of 32 KiB blocks of records: masked CRC-32C (4) ‖
+  length (2) ‖ type (1) ‖ data. A block's remainder of fewer than 7 bytes is zero padding.
+* A table (`*.ldb`, `*.sst`) consists of blocks, each with a type byte and a masked CRC-32C, and a
+  zero-padded footer. The index and meta-index list the blocks, which must cover the whole file.
+  A block of type 1 is compressed with Snappy (see its `format_description.txt`).
+* The manifest lists the live tables with their sizes, and the oldest live log.
 
-LevelDB does not read files that the manifest does not name (`LOG`, `LOG.old`, `LOCK`, tables and
-logs that are no longer live). A change in them has no effect.
+LevelDB ignores files that the manifest does not reference (`LOG`, `LOG.old`, `LOCK`, obsolete
+tables and logs), so changes to them have no effect.
 """
 
 import re
@@ -24,10 +24,10 @@ from pathlib import Path
 import cramjam
 import google_crc32c
 
-from audit.sources.safe_open import Irregular, read_regular
+from audit.sources.safe_open import UnsafeFile, read_regular_file
 
 FILE_BYTES_MAX = 1024**3
-"""Limit of a file in bytes. LevelDB begins a new one long before."""
+"""Maximum file size. LevelDB starts a new file long before reaching it."""
 
 BLOCK_BYTES = 32 * 1024
 HEADER_BYTES = 7
@@ -40,82 +40,89 @@ SNAPPY_RATIO_MAX = 22
 """Upper bound of Snappy's compression ratio: a copy element of 3 bytes yields at most 64."""
 
 FULL, FIRST, MIDDLE, LAST = 1, 2, 3, 4
-ENDS_WITHIN = "the log ends within a record: it was cut, or its writer was killed"
+TRUNCATED_RECORD = (
+    "the log ends in the middle of a record: it was truncated, or its writer was killed"
+)
 
 
 @dataclass(frozen=True, slots=True)
-class Damage:
-    """Bytes that contradict their checksum or format. offset: bytes into the file."""
+class Corruption:
+    """Bytes at `offset` in a file that violate their checksum or format."""
 
     file: str
     offset: int
-    what: str
+    description: str
 
 
 @dataclass(frozen=True, slots=True)
-class LogDamage:
-    """An incomplete or damaged record of a log. began: its first byte in the file."""
+class LogCorruption:
+    """A truncated or corrupt log record, whose first byte is at `record_offset` in the file."""
 
-    began: int
-    what: str
+    record_offset: int
+    description: str
 
 
-class _Broken(Exception):
-    """The rest of a structure cannot be read."""
+class _ParseError(Exception):
+    """The remainder of a structure cannot be parsed."""
 
 
 @dataclass(slots=True)
-class Live:
-    """The live files by the manifest. tables: number to size in bytes."""
+class LiveFiles:
+    """The live files according to the manifest. `tables` maps file numbers to sizes in bytes."""
 
     tables: dict[int, int] = field(default_factory=dict)
     log_number: int = 0
     previous_log_number: int = 0
 
 
-def check_files(folder: Path) -> Iterator[Damage]:
-    """Yield every damage in the live files of a store."""
+def check_files(directory: Path) -> Iterator[Corruption]:
+    """Yield every corruption in the live files of a store."""
     try:
-        manifest = manifest_path(folder)
+        manifest = manifest_path(directory)
     except OSError as error:
-        yield Damage("CURRENT", 0, f"it cannot be read: {error.strerror}")
+        yield Corruption("CURRENT", 0, f"it cannot be read: {error.strerror}")
         return
     if manifest is None:
-        yield Damage("CURRENT", 0, "it does not name a manifest that is there")
+        yield Corruption("CURRENT", 0, "it does not reference an existing manifest")
         return
-    live = Live()
-    yield from _regular(manifest.name, _check_manifest(manifest, live))
+    live = LiveFiles()
+    yield from _report_unsafe_file(manifest.name, _check_manifest(manifest, live))
     for table, size in sorted(live.tables.items()):
-        yield from _regular(f"{table:06d}.ldb", _check_live_table(folder, table, size))
-    for path in live_logs(folder, live):
-        yield from _regular(path.name, _check_log(path))
+        yield from _report_unsafe_file(
+            f"{table:06d}.ldb", _check_live_table(directory, table, size)
+        )
+    for path in live_logs(directory, live):
+        yield from _report_unsafe_file(path.name, _check_log(path))
 
 
-def _regular(name: str, damages: Iterator[Damage]) -> Iterator[Damage]:
-    """Yield a file's damages, or the one that it is no regular file."""
+def _report_unsafe_file(name: str, corruptions: Iterator[Corruption]) -> Iterator[Corruption]:
+    """Yield a file's corruptions, reporting an unsafe file (such as a symlink) as one."""
     try:
-        yield from damages
-    except Irregular as error:
-        yield Damage(name, 0, f"it cannot be read: {error.strerror}")
+        yield from corruptions
+    except UnsafeFile as error:
+        yield Corruption(name, 0, f"it cannot be read: {error.strerror}")
 
 
-def read_live(folder: Path) -> Live:
-    """Read the manifest as far as possible."""
-    live = Live()
-    manifest = manifest_path(folder)
+def read_live_files(directory: Path) -> LiveFiles:
+    """Return the live files from as much of the manifest as can be parsed."""
+    live = LiveFiles()
+    manifest = manifest_path(directory)
     if manifest is not None:
         list(_check_manifest(manifest, live))
     return live
 
 
-def drop_foreign_tables(copy: Path) -> None:
-    """Remove the tables from a copy of a store that its manifest does not name.
+def delete_unreferenced_tables(copy: Path) -> None:
+    """Delete the tables in a copy of a store that its manifest does not reference.
 
-    A store that is open may have written them after the manifest was copied. LevelDB gives their
-    numbers again when it opens the copy. If they are links, it would overwrite the store's own
-    tables. Raises OSError.
+    A running node may have written them after the manifest was copied. LevelDB reuses their file
+    numbers when it opens the copy, and if they are hard links, it would overwrite the original
+    store's tables.
+
+    Raises:
+        OSError: A file cannot be read or deleted.
     """
-    live = read_live(copy).tables
+    live = read_live_files(copy).tables
     for path in copy.iterdir():
         if path.suffix in (".ldb", ".sst") and not (
             _is_number(path.stem) and int(path.stem) in live
@@ -127,205 +134,211 @@ def _is_number(name: str) -> bool:
     return name.isascii() and name.isdigit()
 
 
-def manifest_path(folder: Path) -> Path | None:
-    """Return the manifest in force, or None if CURRENT names no existing one. Raises OSError."""
-    current = read_regular(folder / "CURRENT", FILE_BYTES_MAX)
-    named = re.fullmatch(rb"(MANIFEST-[0-9]{6,})\n", current)
-    path = folder / named[1].decode() if named else folder
+def manifest_path(directory: Path) -> Path | None:
+    """Return the current manifest, or None if CURRENT does not reference an existing one.
+
+    Raises:
+        OSError: CURRENT cannot be read.
+    """
+    current = read_regular_file(directory / "CURRENT", FILE_BYTES_MAX)
+    match = re.fullmatch(rb"(MANIFEST-[0-9]{6,})\n", current)
+    path = directory / match[1].decode() if match else directory
     return path if path.is_file() else None
 
 
-def live_logs(folder: Path, live: Live) -> list[Path]:
+def live_logs(directory: Path, live: LiveFiles) -> list[Path]:
     """Return the logs that LevelDB replays when it opens the store."""
     return [
         path
-        for path in sorted(folder.glob("*.log"))
+        for path in sorted(directory.glob("*.log"))
         if _is_number(path.stem)
         and (int(path.stem) >= live.log_number or int(path.stem) == live.previous_log_number)
     ]
 
 
-def _check_manifest(path: Path, live: Live) -> Iterator[Damage]:
-    for offset, record in log_records(read_regular(path, FILE_BYTES_MAX)):
-        if isinstance(record, LogDamage):
-            yield Damage(path.name, offset, record.what)
+def _check_manifest(path: Path, live: LiveFiles) -> Iterator[Corruption]:
+    for offset, record in log_records(read_regular_file(path, FILE_BYTES_MAX)):
+        if isinstance(record, LogCorruption):
+            yield Corruption(path.name, offset, record.description)
             continue
         try:
             _apply_edit(record, live)
-        except (_Broken, IndexError) as error:
-            yield Damage(path.name, offset, f"a version edit is unreadable: {error}")
+        except (_ParseError, IndexError) as error:
+            yield Corruption(path.name, offset, f"a version edit is malformed: {error}")
 
 
-def _check_log(path: Path) -> Iterator[Damage]:
-    for offset, record in log_records(read_regular(path, FILE_BYTES_MAX)):
-        if isinstance(record, LogDamage):
-            yield Damage(path.name, offset, record.what)
+def _check_log(path: Path) -> Iterator[Corruption]:
+    for offset, record in log_records(read_regular_file(path, FILE_BYTES_MAX)):
+        if isinstance(record, LogCorruption):
+            yield Corruption(path.name, offset, record.description)
         elif len(record) < 12:
-            yield Damage(path.name, offset, "a write batch is too short")
+            yield Corruption(path.name, offset, "a write batch is too short")
 
 
-def log_records(data: bytes) -> Iterator[tuple[int, bytes | LogDamage]]:
-    """Yield (offset, record) for each whole record of a log, and (offset, damage) otherwise."""
-    place = 0
-    parts: list[bytes] = []
-    began = 0
-    while place < len(data):
-        left = BLOCK_BYTES - place % BLOCK_BYTES
-        if left < HEADER_BYTES:
-            if any(data[place : place + left]):
-                yield place, LogDamage(place, "the padding of a block is not zero")
-            place += left
+def log_records(data: bytes) -> Iterator[tuple[int, bytes | LogCorruption]]:
+    """Yield the offset and content of each complete log record, or of a `LogCorruption`."""
+    position = 0
+    fragments: list[bytes] = []
+    record_offset = 0
+    while position < len(data):
+        remaining = BLOCK_BYTES - position % BLOCK_BYTES
+        if remaining < HEADER_BYTES:
+            if any(data[position : position + remaining]):
+                yield position, LogCorruption(position, "the padding of a block is not zero")
+            position += remaining
             continue
-        if not parts:
-            began = place
-        fault = fragment_fault(data, place)
-        kind = data[place + 6 : place + 7]
-        if not fault and kind[0] not in ((MIDDLE, LAST) if parts else (FULL, FIRST)):
-            fault = f"a record of type {kind[0]} has no place here"
-        if fault:
-            yield place, LogDamage(began, fault)
+        if not fragments:
+            record_offset = position
+        problem = check_fragment(data, position)
+        kind = data[position + 6 : position + 7]
+        if not problem and kind[0] not in ((MIDDLE, LAST) if fragments else (FULL, FIRST)):
+            problem = f"unexpected record type {kind[0]}"
+        if problem:
+            yield position, LogCorruption(record_offset, problem)
             return
-        content = place + HEADER_BYTES
-        place = content + int.from_bytes(data[place + 4 : place + 6], "little")
-        parts.append(data[content:place])
+        content = position + HEADER_BYTES
+        position = content + int.from_bytes(data[position + 4 : position + 6], "little")
+        fragments.append(data[content:position])
         if kind[0] in (FULL, LAST):
-            yield began, b"".join(parts)
-            parts = []
-    if parts:
-        yield began, LogDamage(began, ENDS_WITHIN)
+            yield record_offset, b"".join(fragments)
+            fragments = []
+    if fragments:
+        yield record_offset, LogCorruption(record_offset, TRUNCATED_RECORD)
 
 
-def fragment_fault(data: bytes, place: int) -> str:
-    """Explain why no whole fragment of a record is at this place of a log. Returns "" if one is."""
-    size = int.from_bytes(data[place + 4 : place + 6], "little")
-    end = place + HEADER_BYTES + size
-    if place + HEADER_BYTES > len(data) or end > len(data):
-        return ENDS_WITHIN
-    if HEADER_BYTES + size > BLOCK_BYTES - place % BLOCK_BYTES:
-        return "a record reaches beyond its block"
-    if int.from_bytes(data[place : place + 4], "little") != _masked(data[place + 6 : end]):
-        return "a record's checksum does not fit"
+def check_fragment(data: bytes, offset: int) -> str:
+    """Return why the log fragment at `offset` is invalid, or "" if it is valid."""
+    size = int.from_bytes(data[offset + 4 : offset + 6], "little")
+    end = offset + HEADER_BYTES + size
+    if offset + HEADER_BYTES > len(data) or end > len(data):
+        return TRUNCATED_RECORD
+    if HEADER_BYTES + size > BLOCK_BYTES - offset % BLOCK_BYTES:
+        return "a record extends beyond its block"
+    if int.from_bytes(data[offset : offset + 4], "little") != _masked_crc32c(
+        data[offset + 6 : end]
+    ):
+        return "a record's checksum does not match"
     return ""
 
 
-def _apply_edit(record: bytes, live: Live) -> None:
-    place = 0
-    while place < len(record):
-        tag, place = _varint(record, place)
+def _apply_edit(record: bytes, live: LiveFiles) -> None:
+    position = 0
+    while position < len(record):
+        tag, position = _read_varint(record, position)
         if tag in (2, 3, 4, 9):
-            value, place = _varint(record, place)
+            value, position = _read_varint(record, position)
             if tag == 2:
                 live.log_number = value
             elif tag == 9:
                 live.previous_log_number = value
         elif tag == 1:
-            _, place = _text(record, place)
+            _, position = _read_string(record, position)
         elif tag == 5:
-            _, place = _varint(record, place)
-            _, place = _text(record, place)
+            _, position = _read_varint(record, position)
+            _, position = _read_string(record, position)
         elif tag == 6:
-            _, place = _varint(record, place)
-            number, place = _varint(record, place)
+            _, position = _read_varint(record, position)
+            number, position = _read_varint(record, position)
             live.tables.pop(number, None)
         elif tag == 7:
-            _, place = _varint(record, place)
-            number, place = _varint(record, place)
-            size, place = _varint(record, place)
-            _, place = _text(record, place)
-            _, place = _text(record, place)
+            _, position = _read_varint(record, position)
+            number, position = _read_varint(record, position)
+            size, position = _read_varint(record, position)
+            _, position = _read_string(record, position)
+            _, position = _read_string(record, position)
             live.tables[number] = size
         else:
-            raise _Broken(f"unknown tag {tag}")
+            raise _ParseError(f"unknown tag {tag}")
 
 
-def _check_live_table(folder: Path, number: int, size: int) -> Iterator[Damage]:
-    path = folder / f"{number:06d}.ldb"
+def _check_live_table(directory: Path, number: int, size: int) -> Iterator[Corruption]:
+    path = directory / f"{number:06d}.ldb"
     if not path.is_file():
-        path = folder / f"{number:06d}.sst"
+        path = directory / f"{number:06d}.sst"
     if not path.is_file():
-        yield Damage(f"{number:06d}.ldb", 0, "the manifest names it and it is not there")
+        yield Corruption(f"{number:06d}.ldb", 0, "it is listed in the manifest but missing")
         return
-    data = read_regular(path, FILE_BYTES_MAX)
+    data = read_regular_file(path, FILE_BYTES_MAX)
     if len(data) != size or size < FOOTER_BYTES:
-        yield Damage(path.name, 0, f"it has {len(data)} bytes, the manifest says {size}")
+        yield Corruption(path.name, 0, f"it has {len(data)} bytes, but the manifest lists {size}")
         return
     try:
         yield from _check_table(path.name, data)
-    except (_Broken, IndexError) as error:
-        yield Damage(path.name, 0, f"it cannot be read: {error}")
+    except (_ParseError, IndexError) as error:
+        yield Corruption(path.name, 0, f"it cannot be read: {error}")
 
 
-def _check_table(name: str, data: bytes) -> Iterator[Damage]:
+def _check_table(name: str, data: bytes) -> Iterator[Corruption]:
     footer_at = len(data) - FOOTER_BYTES
     footer = data[footer_at:]
     if int.from_bytes(footer[40:], "little") != MAGIC:
-        yield Damage(name, footer_at, "the footer is no table's")
+        yield Corruption(name, footer_at, "the footer has the wrong magic number")
         return
-    place = 0
-    meta, place = _handle(footer, place)
-    index, place = _handle(footer, place)
-    if any(footer[place:40]):
-        yield Damage(name, footer_at + place, "the footer's padding is not zero")
+    position = 0
+    meta, position = _read_handle(footer, position)
+    index, position = _read_handle(footer, position)
+    if any(footer[position:40]):
+        yield Corruption(name, footer_at + position, "the footer's padding is not zero")
     blocks = [meta, index]
-    for outer in (index, meta):
-        damage = _check_block(name, data, outer)
-        if damage is not None:
-            yield damage
+    for index_handle in (index, meta):
+        corruption = _check_block(name, data, index_handle)
+        if corruption is not None:
+            yield corruption
             return
-        blocks += [_handle(value, 0)[0] for value in _block_values(data, outer)]
+        blocks += [_read_handle(value, 0)[0] for value in _read_block_values(data, index_handle)]
     covered = 0
     for offset, size in sorted(blocks):
-        damage = _check_block(name, data, (offset, size))
-        if damage is not None:
-            yield damage
+        corruption = _check_block(name, data, (offset, size))
+        if corruption is not None:
+            yield corruption
         if offset != covered:
-            yield Damage(name, min(offset, covered), "its blocks do not join")
+            yield Corruption(name, min(offset, covered), "its blocks are not contiguous")
         covered = offset + size + TRAILER_BYTES
     if covered != footer_at:
-        yield Damage(name, covered, "its blocks do not reach its footer")
+        yield Corruption(name, covered, "its blocks do not end at the footer")
 
 
 def table_blocks(data: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield place and decompressed content of each block with keys of an undamaged table."""
+    """Yield the offset and decompressed content of each data block of an intact table."""
     footer = data[-FOOTER_BYTES:]
-    index, _ = _handle(footer, _handle(footer, 0)[1])
-    for value in _block_values(data, index):
-        handle = _handle(value, 0)[0]
-        yield handle[0], _content(data, handle)
+    index, _ = _read_handle(footer, _read_handle(footer, 0)[1])
+    for value in _read_block_values(data, index):
+        handle = _read_handle(value, 0)[0]
+        yield handle[0], _read_block(data, handle)
 
 
-def _check_block(name: str, data: bytes, handle: tuple[int, int]) -> Damage | None:
+def _check_block(name: str, data: bytes, handle: tuple[int, int]) -> Corruption | None:
     offset, size = handle
     content = data[offset : offset + size + 1]
     trailer = data[offset + size + 1 : offset + size + TRAILER_BYTES]
     if len(trailer) < 4:
-        return Damage(name, offset, "a block reaches beyond the file")
-    if int.from_bytes(trailer, "little") != _masked(content):
-        return Damage(name, offset, "a block's checksum does not fit")
+        return Corruption(name, offset, "a block extends beyond the end of the file")
+    if int.from_bytes(trailer, "little") != _masked_crc32c(content):
+        return Corruption(name, offset, "a block's checksum does not match")
     return None
 
 
-def _block_values(data: bytes, handle: tuple[int, int]) -> Iterator[bytes]:
+def _read_block_values(data: bytes, handle: tuple[int, int]) -> Iterator[bytes]:
     """Yield the values of a block's entries."""
-    block = _content(data, handle)
+    block = _read_block(data, handle)
     restarts = int.from_bytes(block[-4:], "little")
     end = len(block) - 4 * (restarts + 1)
-    place = 0
-    while place < end:
-        _, place = _varint(block, place)
-        unshared, place = _varint(block, place)
-        length, place = _varint(block, place)
-        place += unshared
-        yield block[place : place + length]
-        place += length
+    position = 0
+    while position < end:
+        _, position = _read_varint(block, position)
+        unshared, position = _read_varint(block, position)
+        length, position = _read_varint(block, position)
+        position += unshared
+        yield block[position : position + length]
+        position += length
 
 
-def _content(data: bytes, handle: tuple[int, int]) -> bytes:
-    """Return a block of a table as it was before it was compressed."""
+def _read_block(data: bytes, handle: tuple[int, int]) -> bytes:
+    """Return the decompressed content of a table block."""
     offset, size = handle
     block, kind = data[offset : offset + size], data[offset + size]
     if kind > 1:
-        raise _Broken(f"a block is compressed in the unknown way {kind}")
+        raise _ParseError(f"a block has unknown compression type {kind}")
     return _decompress(block) if kind else block
 
 
@@ -334,37 +347,37 @@ def _decompress(block: bytes) -> bytes:
         # The declared size is untrusted, and cramjam allocates it before it decodes anything.
         size = cramjam.snappy.decompress_raw_len(block)
         if size > min(SNAPPY_RATIO_MAX * len(block), FILE_BYTES_MAX):
-            raise _Broken(f"a compressed block of {len(block)} bytes declares {size} bytes")
+            raise _ParseError(f"a compressed block of {len(block)} bytes declares {size} bytes")
         return bytes(cramjam.snappy.decompress_raw(block))
     except cramjam.DecompressionError as error:
-        raise _Broken(f"a block cannot be decompressed: {error}") from None
+        raise _ParseError(f"a block cannot be decompressed: {error}") from None
 
 
-def _handle(data: bytes, place: int) -> tuple[tuple[int, int], int]:
-    offset, place = _varint(data, place)
-    size, place = _varint(data, place)
-    return (offset, size), place
+def _read_handle(data: bytes, position: int) -> tuple[tuple[int, int], int]:
+    offset, position = _read_varint(data, position)
+    size, position = _read_varint(data, position)
+    return (offset, size), position
 
 
-def _text(data: bytes, place: int) -> tuple[bytes, int]:
-    size, place = _varint(data, place)
-    if place + size > len(data):
-        raise _Broken("a text reaches beyond its record")
-    return data[place : place + size], place + size
+def _read_string(data: bytes, position: int) -> tuple[bytes, int]:
+    size, position = _read_varint(data, position)
+    if position + size > len(data):
+        raise _ParseError("a string extends beyond its record")
+    return data[position : position + size], position + size
 
 
-def _varint(data: bytes, place: int) -> tuple[int, int]:
+def _read_varint(data: bytes, position: int) -> tuple[int, int]:
     value = shift = 0
     while shift < 70:
-        byte = data[place]
-        place += 1
+        byte = data[position]
+        position += 1
         value |= (byte & 0x7F) << shift
         if byte < 0x80:
-            return value, place
+            return value, position
         shift += 7
-    raise _Broken("a number is too long")
+    raise _ParseError("a varint is too long")
 
 
-def _masked(content: bytes) -> int:
+def _masked_crc32c(content: bytes) -> int:
     crc: int = google_crc32c.value(content)
     return (((crc >> 15) | (crc << 17)) + _MASK) & 0xFFFFFFFF

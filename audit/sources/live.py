@@ -1,6 +1,6 @@
-"""A running node as a source: its leaves, attachments and certificates, streamed over HTTP.
+"""A ledger source that downloads leaves, attachments and certificates from a running node.
 
-They are kept in a temporary store, so memory stays bounded. The node's own claims do not count.
+The data goes into a temporary store, so memory use is bounded. The node is not trusted.
 """
 
 import re
@@ -15,64 +15,72 @@ import msgspec
 
 from audit.evidence.statements import PROPOSALS_MAX
 from audit.sources import leveldb
-from audit.sources.ca_bundle import AuthoritiesUnusable, authorities, remedy_for
-from audit.verify.verifier import Unreachable, Unreadable
+from audit.sources.ca_bundle import InvalidCaBundle, get_tls_remedy, load_ca_bundle
+from audit.verify.verifier import NodeUnreachable, SourceUnreadable
 from ledger import store_keys
 
 PAGE_LEAVES = 5_000
 TIMEOUT_S = 60.0
 
 PAGE_BYTES_MAX = 64 * 1024 * 1024
-"""Limit of an answer. As much has to be free on the disk before the next one."""
+"""Maximum size of a response. This much disk space must be free before each request."""
 
 PAIRS_MAX = 200_000
-"""Limit of the keys in an answer."""
+"""Maximum number of key-value pairs in a response."""
 
-_OTHER_NODE = "Ask another department's node, or name a copy of this one's data directory."
+_TRY_ANOTHER_NODE = "Try another department's node, or use a copy of this node's data directory."
 
 _Pairs = list[tuple[bytes, bytes]]
-_PAIRS = msgspec.msgpack.Decoder(Annotated[_Pairs, msgspec.Meta(max_length=PAIRS_MAX)])
+_PAIRS_DECODER = msgspec.msgpack.Decoder(Annotated[_Pairs, msgspec.Meta(max_length=PAIRS_MAX)])
 
 
 class LiveSource:
     """A node's ledger as of the first request. Use as a context manager.
 
-    proposals: signed by leaders, as the node shows them (`audit.evidence.statements`).
+    Attributes:
+        proposals: The leaders' signed proposals, encoded as the node serves them
+            (`audit.evidence.statements`).
     """
 
-    whole = False
+    is_full_store = False
 
     def __init__(self, url: str, token: str, *, statements: bool = False, first: int = 0) -> None:
-        """Fetch certificates, and leaves from `first` on. Raises Unreadable.
+        """Download the certificates and leaves.
 
-        statements: whether to fetch signed statements beside certificates too.
+        Args:
+            statements: Whether to also download signed statements other than certificates.
+            first: The index of the first leaf to download.
+
+        Raises:
+            SourceUnreadable: The download failed.
         """
         self.proposals: list[bytes] = []
-        self._folder = Path(tempfile.mkdtemp(prefix="concordat-audit-"))
-        self._db: Any = leveldb.DB(str(self._folder), create_if_missing=True)
+        self._directory = Path(tempfile.mkdtemp(prefix="concordat-audit-"))
+        self._db: Any = leveldb.DB(str(self._directory), create_if_missing=True)
         try:
-            self._read(url, token, first=first, statements=statements)
+            self._download(url, token, first=first, statements=statements)
         except BaseException:
             self.close()
             raise
 
-    def _read(self, url: str, token: str, *, first: int, statements: bool) -> None:
+    def _download(self, url: str, token: str, *, first: int, statements: bool) -> None:
         try:
             http = httpx2.Client(
                 base_url=url.rstrip("/").removesuffix("/v1"),
                 headers={"Authorization": f"Bearer {token}", "Accept-Encoding": "identity"},
                 timeout=TIMEOUT_S,
                 trust_env=False,
-                verify=authorities(url),
+                verify=load_ca_bundle(url),
             )
         except (httpx2.InvalidURL, UnicodeEncodeError) as error:
-            raise Unreadable(
-                f"{url} or the token is none: {error}", "Write http://HOST:PORT and an ASCII token."
+            raise SourceUnreadable(
+                f"invalid URL {url} or invalid token: {error}",
+                "Use http://HOST:PORT and an ASCII token.",
             ) from None
-        except AuthoritiesUnusable as error:
-            raise Unreadable(str(error), error.remedy) from None
+        except InvalidCaBundle as error:
+            raise SourceUnreadable(str(error), error.remedy) from None
         with http:
-            self._fetch(http, first)
+            self._fetch_leaves(http, first)
             if statements:
                 self._fetch_statements(http)
 
@@ -83,9 +91,9 @@ class LiveSource:
         self.close()
 
     def close(self) -> None:
-        """Remove the temporary copy."""
+        """Close and delete the temporary store."""
         self._db.close()
-        shutil.rmtree(self._folder, ignore_errors=True)
+        shutil.rmtree(self._directory, ignore_errors=True)
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, or None."""
@@ -93,95 +101,106 @@ class LiveSource:
         return value
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys and values with start ≤ key < stop."""
-        with self._db.iterator(start=start, stop=stop) as found:
-            yield from found
+        """Yield keys and values with start ≤ key < stop, in order."""
+        with self._db.iterator(start=start, stop=stop) as iterator:
+            yield from iterator
 
-    def damage(self) -> Iterable[tuple[str, str]]:
-        """Return nothing: a running node shows no files."""
+    def find_corruption(self) -> Iterable[tuple[str, str]]:
+        """Return nothing, because a running node does not expose its files."""
         return ()
 
     def _fetch_statements(self, http: httpx2.Client) -> None:
-        """Fetch own signatures and evidence as stores have them, and proposals as shown."""
+        """Download the node's own signatures and evidence into the store, and collect proposals."""
         after = ""
         while True:
-            pairs, following = self._ask(http, "/v1/ledger/statements", after=after)
+            pairs, cursor = self._request_page(http, "/v1/ledger/statements", after=after)
             for key, value in pairs:
                 if key[:1] in (store_keys.OWN_SIGNATURE, store_keys.EVIDENCE):
                     self._db.put(key, value)
                 elif key[:1] == store_keys.ENTRY and len(self.proposals) < PROPOSALS_MAX:
                     self.proposals.append(value)
-            if following <= after:
+            if cursor <= after:
                 return
-            after = following
+            after = cursor
 
-    def _fetch(self, http: httpx2.Client, first: int) -> None:
+    def _fetch_leaves(self, http: httpx2.Client, first: int) -> None:
         if first:
-            self._page(http, start=0, count=1)
+            self._fetch_page(http, start=0, count=1)
         start = first
-        while (following := self._page(http, start=start, count=PAGE_LEAVES)) > start:
-            start = following
+        while (next_start := self._fetch_page(http, start=start, count=PAGE_LEAVES)) > start:
+            start = next_start
 
-    def _page(self, http: httpx2.Client, *, start: int, count: int) -> int:
-        """Keep a page of leaves, and at first all certificates. Returns the next page's start."""
-        pairs, named = self._ask(http, "/v1/ledger/entries", start=start, count=count)
-        following = int(named) if re.fullmatch("[0-9]{1,18}", named) else -1
-        if not start <= following <= start + count:
-            raise Unreadable(f"the node names {named!r} as the next leaf", _OTHER_NODE)
-        asked = {
+    def _fetch_page(self, http: httpx2.Client, *, start: int, count: int) -> int:
+        """Store a page of leaves, and return the start of the next page.
+
+        The page that starts at 0 also contains all certificates.
+        """
+        pairs, cursor = self._request_page(http, "/v1/ledger/entries", start=start, count=count)
+        next_start = int(cursor) if re.fullmatch("[0-9]{1,18}", cursor) else -1
+        if not start <= next_start <= start + count:
+            raise SourceUnreadable(
+                f"the node returned {cursor!r} as the next leaf index", _TRY_ANOTHER_NODE
+            )
+        requested_keys = {
             prefix + number.to_bytes(8, "big")
-            for number in range(start, following)
+            for number in range(start, next_start)
             for prefix in (store_keys.LEAF, store_keys.ATTACHED)
         }
-        with self._db.write_batch() as writes:
+        with self._db.write_batch() as batch:
             for key, value in pairs:
-                if key in asked or (start == 0 and key[:1] == store_keys.CERTIFICATE):
-                    writes.put(key, value)
-        return following
+                if key in requested_keys or (start == 0 and key[:1] == store_keys.CERTIFICATE):
+                    batch.put(key, value)
+        return next_start
 
-    def _ask(self, http: httpx2.Client, path: str, **asked: str | int) -> tuple[_Pairs, str]:
-        """Return an answer's keys and values, and what its header names as the next page.
+    def _request_page(
+        self, http: httpx2.Client, path: str, **params: str | int
+    ) -> tuple[_Pairs, str]:
+        """Request a page, and return its key-value pairs and the cursor of the next page.
 
-        Raises Unreadable, also if the answer or the ledger is too large for this machine.
+        Raises:
+            SourceUnreadable: The request failed, the response is too large, or the disk is full.
         """
-        if shutil.disk_usage(self._folder).free < PAGE_BYTES_MAX:
-            raise Unreadable(
-                f"the node's ledger fills the disk with {self._folder}",
-                f"Let TMPDIR name a folder on a larger disk. {_OTHER_NODE}",
+        if shutil.disk_usage(self._directory).free < PAGE_BYTES_MAX:
+            raise SourceUnreadable(
+                f"not enough disk space in {self._directory} for the node's ledger",
+                f"Set TMPDIR to a directory on a larger disk. {_TRY_ANOTHER_NODE}",
             )
         received = bytearray()
         try:
-            with http.stream("GET", path, params=asked) as answer:
-                if answer.status_code != 200:
-                    raise _refused(answer.status_code)
-                for part in answer.iter_raw():
-                    received += part
+            with http.stream("GET", path, params=params) as response:
+                if response.status_code != 200:
+                    raise _status_error(response.status_code)
+                for chunk in response.iter_raw():
+                    received += chunk
                     if len(received) > PAGE_BYTES_MAX:
-                        why = f"the node answers with more than {PAGE_BYTES_MAX} bytes at once"
-                        raise Unreadable(why, _OTHER_NODE)
-                return _PAIRS.decode(received), answer.headers["Concordat-Next"]
+                        message = f"the node's response exceeds {PAGE_BYTES_MAX} bytes"
+                        raise SourceUnreadable(message, _TRY_ANOTHER_NODE)
+                return _PAIRS_DECODER.decode(received), response.headers["Concordat-Next"]
         except httpx2.TransportError as error:
-            raise _unreachable(http, error) from None
+            raise _transport_error(http, error) from None
         except (httpx2.HTTPError, msgspec.MsgspecError, KeyError) as error:
-            why = f"the node does not answer {path} as it should: {error}"
-            raise Unreadable(why, _OTHER_NODE) from None
+            message = f"the node sent an invalid response to {path}: {error}"
+            raise SourceUnreadable(message, _TRY_ANOTHER_NODE) from None
 
 
-def _unreachable(http: httpx2.Client, error: httpx2.TransportError) -> Unreachable:
-    text = f"{http.base_url} cannot be reached: {error or type(error).__name__}"
-    return Unreachable(text, remedy_for(error))
+def _transport_error(http: httpx2.Client, error: httpx2.TransportError) -> NodeUnreachable:
+    message = f"{http.base_url} cannot be reached: {error or type(error).__name__}"
+    return NodeUnreachable(message, get_tls_remedy(error))
 
 
-def _refused(status: int) -> Unreadable:
-    """Explain a status other than 200 to the person who asked for the ledger."""
-    known = {
-        401: ("it does not know this token", "Give a token of this very node, with --token."),
+def _status_error(status: int) -> SourceUnreadable:
+    """Convert an HTTP error status to an exception with a remedy."""
+    explanations = {
+        401: (
+            "it does not recognize this token",
+            "Pass a token that this node issued with --token.",
+        ),
         403: (
             "this token may not read the whole ledger",
-            "Ask for one of an auditor: `concordat-node token add`.",
+            "Ask the operator for an auditor token: `concordat-node token add`.",
         ),
-        404: ("it has no ledger at this address", "Is this a node's URL?"),
+        404: ("there is no ledger at this URL", "Check that the URL is that of a node."),
     }
-    words, remedy = known.get(status, ("", "See `/readyz` of the node, and try again."))
-    text = f"the node answers with status {status}"
-    return Unreadable(f"{text}: {words}" if words else text, remedy)
+    reason, remedy = explanations.get(status, ("", "Check the node's `/readyz`, and try again."))
+    message = f"the node responded with status {status}"
+    return SourceUnreadable(f"{message}: {reason}" if reason else message, remedy)

@@ -1,4 +1,4 @@
-"""Types of the paths that people give to commands, for files and folders that have to exist."""
+"""Click parameter types for files and directories that must exist."""
 
 import os
 from pathlib import Path
@@ -7,8 +7,8 @@ from typing import Any
 import click
 
 
-class _Existing(click.Path):
-    """A path of something that exists. click alone reports a missing permission as absence."""
+class _ExistingPath(click.Path):
+    """An existing path. Unlike `click.Path`, it reports a permission error as such."""
 
     def convert(
         self,
@@ -16,19 +16,19 @@ class _Existing(click.Path):
         param: click.Parameter | None,
         ctx: click.Context | None,
     ) -> Any:
-        """Return the path. Raises BadParameter."""
+        """Return the path, or raise `click.BadParameter`."""
         try:
             os.stat(value)
-            is_closed = not os.access(value, os.R_OK)
+            is_denied = not os.access(value, os.R_OK)
         except PermissionError:
-            is_closed = True
+            is_denied = True
         except OSError:
-            is_closed = False  # click says that there is none
-        if is_closed:
-            advice = "Copy it to where you may read it, or run the command with `sudo`."
+            is_denied = False  # click reports that the path does not exist
+        if is_denied:
+            advice = "Copy it to a location that you can read, or run the command with `sudo`."
             self.fail(f"{os.fspath(value)}: Permission denied. {advice}", param, ctx)
         return super().convert(value, param, ctx)
 
 
-ExistingFile = _Existing(path_type=Path, dir_okay=False, exists=True)
-ExistingFolder = _Existing(path_type=Path, file_okay=False, exists=True)
+ExistingFile = _ExistingPath(path_type=Path, dir_okay=False, exists=True)
+ExistingDirectory = _ExistingPath(path_type=Path, file_okay=False, exists=True)

@@ -1,41 +1,41 @@
-"""A ledger of which only leaves are available, with everything that a store derives from them.
+"""A ledger source that replays another source's leaves to provide the derived keys.
 
-A running node and a static export give leaves, attachments and certificates. Proofs also need the
-state, the lists and the tiles. These follow from the leaves, so they are made here, in memory. The
-other side's own claims do not count.
+A running node and a ledger export provide only leaves, attachments and certificates. Proofs also
+need the state, lists and tiles, so this source computes them in memory instead of trusting the
+other party.
 """
 
 from collections.abc import Iterable, Iterator
 
 from audit.verify.replay import Replay
 from audit.verify.segment_reader import read_leaves
-from audit.verify.verifier import LedgerSource, Unreadable
+from audit.verify.verifier import LedgerSource, SourceUnreadable
 from ledger import store_keys
 from ledger.blocks import BlockHeader
 from ledger.genesis import GenesisFile
 from ledger.records import Record
 
-_SHOWN = (store_keys.ATTACHED, store_keys.CERTIFICATE, store_keys.LEAF)
+_PASSTHROUGH_PREFIXES = (store_keys.ATTACHED, store_keys.CERTIFICATE, store_keys.LEAF)
 
 
 class ReplayedSource:
-    """The leaves of another source, executed again without a check of signatures."""
+    """Another source, extended with the keys derived by replay. Signatures are not verified."""
 
-    whole = False
+    is_full_store = False
 
     def __init__(self, genesis: GenesisFile, source: LedgerSource) -> None:
-        """Execute the leaves. Raises Unreadable if they are not a ledger of this genesis."""
+        """Replay the leaves. Raises SourceUnreadable if they are not a valid ledger for `genesis`."""
         self._source = source
         self._values: dict[bytes, bytes] = {store_keys.GENESIS_MARK: genesis.genesis_bytes}
         replay = Replay(genesis)
         records: list[Record] = []
         for leaf in read_leaves(source):
             if leaf.parsed is None:
-                raise Unreadable(f"leaf {leaf.index} cannot be read")
+                raise SourceUnreadable(f"leaf {leaf.index} cannot be read")
             if isinstance(leaf.parsed, Record):
                 records.append(leaf.parsed)
             else:
-                self._block(replay, leaf.parsed, leaf.data, records)
+                self._replay_block(replay, leaf.parsed, leaf.data, records)
                 records = []
         for key, value in replay.state.items():
             self._values[store_keys.state_key(key)] = value
@@ -43,26 +43,30 @@ class ReplayedSource:
             self._values[store_keys.state_page_key(path)] = page
         self._values[store_keys.TIP_MARK] = replay.tip.to_bytes()
 
-    def _block(
+    def _replay_block(
         self, replay: Replay, header: BlockHeader, data: bytes, records: list[Record]
     ) -> None:
-        made = replay.execute(header, records)
-        if made.block.refused or made.block.header_bytes != data:
-            raise Unreadable(f"block {header.height} does not follow: run `concordat audit verify`")
-        self._values.update((key, value) for key, value in made.stored if key[:1] not in _SHOWN)
+        replayed = replay.execute(header, records)
+        if replayed.block.refused or replayed.block.header_bytes != data:
+            raise SourceUnreadable(
+                f"block {header.height} is invalid: run `concordat audit verify`"
+            )
+        self._values.update(
+            (key, value) for key, value in replayed.derived if key[:1] not in _PASSTHROUGH_PREFIXES
+        )
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, or None."""
-        return self._source.get(key) if key[:1] in _SHOWN else self._values.get(key)
+        return self._source.get(key) if key[:1] in _PASSTHROUGH_PREFIXES else self._values.get(key)
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys and values with start ≤ key < stop. Both bounds are of one kind."""
-        if start[:1] in _SHOWN:
+        """Yield keys and values with start ≤ key < stop. The range must cover one key prefix."""
+        if start[:1] in _PASSTHROUGH_PREFIXES:
             yield from self._source.scan(start, stop)
             return
         for key in sorted(key for key in self._values if start <= key < stop):
             yield key, self._values[key]
 
-    def damage(self) -> Iterable[tuple[str, str]]:
-        """Return nothing: this source has no files."""
+    def find_corruption(self) -> Iterable[tuple[str, str]]:
+        """Return nothing, because this source has no files."""
         return ()

@@ -1,4 +1,4 @@
-"""Reading of files in a folder that others made. Its links could lead to an auditor's own files."""
+"""Safe reading of untrusted directories, whose symlinks could point to the auditor's own files."""
 
 import errno
 import os
@@ -6,25 +6,30 @@ from pathlib import Path
 from stat import S_ISREG
 
 
-class Irregular(OSError):
-    """A link, a device or a file that is too large."""
+class UnsafeFile(OSError):
+    """The path is a symlink, is not a regular file, or is too large."""
 
 
-def read_regular(path: Path, bytes_max: int) -> bytes:
-    """Return the content of a regular file. Raises OSError, Irregular for any other."""
-    with open(path, "rb", opener=_unfollowed) as file:
-        facts = os.fstat(file.fileno())
-        if not S_ISREG(facts.st_mode):
-            raise Irregular(errno.EINVAL, "it is no regular file")
-        if facts.st_size > bytes_max:
-            raise Irregular(errno.EFBIG, f"it has more than {bytes_max} bytes")
-        return file.read(facts.st_size)
+def read_regular_file(path: Path, bytes_max: int) -> bytes:
+    """Return the content of a regular file, without following a symlink.
+
+    Raises:
+        UnsafeFile: The path is not a regular file of at most `bytes_max` bytes.
+        OSError: The file cannot be read.
+    """
+    with open(path, "rb", opener=_open_nofollow) as file:
+        stat = os.fstat(file.fileno())
+        if not S_ISREG(stat.st_mode):
+            raise UnsafeFile(errno.EINVAL, "it is not a regular file")
+        if stat.st_size > bytes_max:
+            raise UnsafeFile(errno.EFBIG, f"it is larger than {bytes_max} bytes")
+        return file.read(stat.st_size)
 
 
-def _unfollowed(path: str, flags: int) -> int:
+def _open_nofollow(path: str, flags: int) -> int:
     try:
         return os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK)
     except OSError as error:
         if error.errno == errno.ELOOP:
-            raise Irregular(errno.ELOOP, "it is a link") from None
+            raise UnsafeFile(errno.ELOOP, "it is a symbolic link") from None
         raise

@@ -1,4 +1,4 @@
-"""A scratch store (`audit.verify.spill`) on LevelDB, in a temporary folder or in one to be resumed."""
+"""A LevelDB implementation of `audit.verify.spill.ScratchStore`."""
 
 import shutil
 import tempfile
@@ -7,50 +7,55 @@ from pathlib import Path
 from typing import Any
 
 from audit.sources import leveldb
-from audit.verify.verifier import Unreadable
+from audit.verify.verifier import SourceUnreadable
 
 WRITE_BUFFER_BYTES = 16 * 1024 * 1024
 BLOCK_CACHE_BYTES = 32 * 1024 * 1024
 
 
-_SIGN = "concordat-audit-progress"
-"""A file that marks the folder of an audit's progress. No other used folder is written to."""
+_MARKER_FILE = "concordat-audit-progress"
+"""Marks a directory as an audit's own. A non-empty directory without it is never written to."""
 
 
-class ScratchFolder:
-    """A scratch store in a folder. Use as a context manager, which removes a temporary folder."""
+class LevelDbScratchStore:
+    """A scratch store in a temporary or a persistent directory. Use as a context manager."""
 
-    def __init__(self, folder: Path | None = None) -> None:
+    def __init__(self, directory: Path | None = None) -> None:
         """Open the store.
 
-        folder: one to keep, which is new or from an earlier audit; None for a temporary one. Raises
-        Unreadable for any other folder.
+        Args:
+            directory: A persistent directory for a resumable audit, or None for a temporary one
+                that is deleted on exit.
+
+        Raises:
+            SourceUnreadable: The directory is neither empty nor from an earlier audit, or cannot be
+                opened.
         """
-        self._kept = folder is not None
-        self._folder = folder or Path(tempfile.mkdtemp(prefix="concordat-audit-"))
+        self._is_persistent = directory is not None
+        self._directory = directory or Path(tempfile.mkdtemp(prefix="concordat-audit-"))
         try:
-            if self._kept:
-                _claim(self._folder)
+            if self._is_persistent:
+                _claim_directory(self._directory)
             self._db: Any = leveldb.DB(
-                str(self._folder / "scratch"),
+                str(self._directory / "scratch"),
                 create_if_missing=True,
                 write_buffer_size=WRITE_BUFFER_BYTES,
                 lru_cache_size=BLOCK_CACHE_BYTES,
                 bloom_filter_bits=10,
             )
         except (leveldb.Error, OSError) as error:
-            self._remove()
-            raise Unreadable(
-                f"there is no scratch store in {folder}: {error}",
-                "Check the path, who may read and write there, and the space that is left.",
+            self._remove_if_temporary()
+            raise SourceUnreadable(
+                f"cannot open a scratch store in {directory}: {error}",
+                "Check the path, its permissions and the free disk space.",
             ) from None
 
-    def __enter__(self) -> "ScratchFolder":
+    def __enter__(self) -> "LevelDbScratchStore":
         return self
 
     def __exit__(self, *_: object) -> None:
         self._db.close()
-        self._remove()
+        self._remove_if_temporary()
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, or None."""
@@ -58,18 +63,18 @@ class ScratchFolder:
         return value
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys and values with start ≤ key < stop."""
-        with self._db.iterator(start=start, stop=stop) as found:
-            yield from found
+        """Yield keys and values with start ≤ key < stop, in order."""
+        with self._db.iterator(start=start, stop=stop) as iterator:
+            yield from iterator
 
     def write(self, puts: Mapping[bytes, bytes]) -> None:
-        """Write all values at once. If the folder is to be kept, they are on disk afterwards."""
-        with self._db.write_batch(sync=self._kept) as batch:
+        """Write all values atomically, with fsync if the directory is persistent."""
+        with self._db.write_batch(sync=self._is_persistent) as batch:
             for key, value in puts.items():
                 batch.put(key, value)
 
     def clear(self, prefix: bytes) -> None:
-        """Remove every key that begins with this byte."""
+        """Delete every key that starts with the one-byte `prefix`."""
         with (
             self._db.iterator(prefix=prefix, include_value=False) as keys,
             self._db.write_batch(transaction=True) as batch,
@@ -77,14 +82,16 @@ class ScratchFolder:
             for key in keys:
                 batch.delete(key)
 
-    def _remove(self) -> None:
-        if not self._kept:
-            shutil.rmtree(self._folder, ignore_errors=True)
+    def _remove_if_temporary(self) -> None:
+        if not self._is_persistent:
+            shutil.rmtree(self._directory, ignore_errors=True)
 
 
-def _claim(folder: Path) -> None:
-    folder.mkdir(parents=True, exist_ok=True)
-    if not (folder / _SIGN).exists():
-        if any(folder.iterdir()):
-            raise Unreadable(f"{folder} is neither empty nor the progress of an earlier audit")
-        (folder / _SIGN).touch()
+def _claim_directory(directory: Path) -> None:
+    directory.mkdir(parents=True, exist_ok=True)
+    if not (directory / _MARKER_FILE).exists():
+        if any(directory.iterdir()):
+            raise SourceUnreadable(
+                f"{directory} is neither empty nor the progress directory of an earlier audit"
+            )
+        (directory / _MARKER_FILE).touch()

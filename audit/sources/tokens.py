@@ -1,36 +1,50 @@
-"""Reading of a bearer token that a person gives to a command."""
+"""Parsing of the bearer token that a user passes to a command."""
 
 import os
 import re
 from pathlib import Path
 
 
-class NoToken(ValueError):
-    """The input is no token. The message never shows it. remedy: what to do now."""
+class InvalidToken(ValueError):
+    """The token is missing or malformed. The message never includes it.
 
-    def __init__(self, text: str, remedy: str) -> None:
-        super().__init__(text)
+    Attributes:
+        remedy: What the user should do.
+    """
+
+    def __init__(self, message: str, remedy: str) -> None:
+        super().__init__(message)
         self.remedy = remedy
 
 
-def read_token(given: str | None) -> str:
-    """Return the token in printable ASCII. given: the token, or `@file`. Raises NoToken."""
-    if not given:
-        raise NoToken(
-            "there is no token",
-            "Give --token or set CONCORDAT_TOKEN; `concordat-node token add` makes one.",
+def read_token(argument: str | None) -> str:
+    """Return a token of printable ASCII characters.
+
+    Args:
+        argument: The token itself, or `@file` to read it from a file.
+
+    Raises:
+        InvalidToken: The token is missing, unreadable or malformed.
+    """
+    if not argument:
+        raise InvalidToken(
+            "no token was given",
+            "Pass --token or set CONCORDAT_TOKEN. `concordat-node token add` creates a token.",
         )
-    token, where = given, "what was given"
-    if given.startswith("@"):
-        where = f"the token's file {given[1:]}"
+    token, origin = argument, "the value"
+    if argument.startswith("@"):
+        origin = f"the token file {argument[1:]}"
         try:
-            token = Path(given[1:]).read_text(encoding="ascii", errors="replace").strip()
+            token = Path(argument[1:]).read_text(encoding="ascii", errors="replace").strip()
         except OSError as error:
-            raise NoToken(f"{where} cannot be read: {error.strerror}", "Check the path.") from None
-    elif os.path.isfile(given):  # False for a token that is too long for a path
-        raise NoToken("what was given is a file's name, and no token", f"Write @{given}")
+            raise InvalidToken(
+                f"{origin} cannot be read: {error.strerror}", "Check the path."
+            ) from None
+    elif os.path.isfile(argument):  # False for a token that is too long for a path
+        raise InvalidToken("the value is a file name, not a token", f"Write @{argument}")
     if not re.fullmatch("[!-~]+", token):
-        raise NoToken(
-            f"{where} is no token", "Give the one word that `concordat-node token add` showed."
+        raise InvalidToken(
+            f"{origin} is not a valid token",
+            "Pass the token exactly as `concordat-node token add` printed it.",
         )
     return token

@@ -1,1 +1,1 @@
-"""Verification of a whole ledger from its bytes. Start with `verifier`."""
+"""Verification of a whole ledger. Start with `verifier`."""

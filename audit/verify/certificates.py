@@ -1,14 +1,14 @@
-"""Checks of a ledger's certificates against the voters that the ledger names for each block.
+"""Verification of a ledger's certificates against the voter set at each height.
 
-    1. A certificate needs enough signatures of the voters in force before its block. If the block
-       changes the voters, it also needs enough of the new ones. During a joint configuration it
-       needs enough of both sets (`ledger.checkpoints`).
-    2. It must match this ledger's block of that height.
-    3. A ledger counts up to its first block that changes voters without a certificate, because
-       nobody who counts has approved the voters after it.
+1. A certificate needs a quorum of the voters that were active before its block. If the block
+   changes the voters, it also needs a quorum of the new ones. During a joint configuration it
+   needs a quorum of both sets (`ledger.checkpoints`).
+2. It must match this ledger's block at that height.
+3. A ledger is trusted only up to its first uncertified voter change, because no trusted quorum
+   has approved the voters after it.
 
-The voters come from executed block headers. The contracts decided them, from genesis on without a
-gap.
+The voter sets are taken from the headers of replayed blocks, so they derive from genesis through
+the contracts without a gap.
 """
 
 from bisect import bisect_right
@@ -16,124 +16,132 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from audit.verify.findings import Finding
-from contracts.consortium import step_between
+from contracts.consortium import config_change_between
 from ledger import store_keys
 from ledger.blocks import BlockHeader, ConfigChange, VoterSets
 from ledger.checkpoints import Certificate, check_certificate, parse_certificate, required_sets
 from ledger.errors import LedgerError
 from ledger.types import Height, NodeId
 
-BlockEnd = Callable[[int], tuple[int, bytes] | None]
-"""Function from a height to the tree size and root after that block, or None without a block."""
+TreeHeadLookup = Callable[[int], tuple[int, bytes] | None]
+"""Maps a height to the tree size and root after that block, or to None if there is no such block.
+"""
 
 
 class VoterHistory:
-    """The voters in force at each height. Takes block headers in order."""
+    """The voter sets at each height, built from block headers in order."""
 
     def __init__(self, sets: Sequence[VoterSets], heights: Sequence[int] = (0,)) -> None:
-        """sets: the voters of genesis and after each change.
+        """Initialize the history.
 
-        heights: from which each is in force.
+        Args:
+            sets: The voter sets at genesis and after each change.
+            heights: The height at which each of them took effect.
         """
         self._heights = list(heights)
         self._sets = list(sets)
 
     @property
     def sets(self) -> tuple[VoterSets, ...]:
-        """The voters of genesis and after each change."""
+        """The voter sets at genesis and after each change."""
         return tuple(self._sets)
 
     @property
-    def changes(self) -> tuple[int, ...]:
-        """Heights of the blocks that changed voters, in order."""
+    def change_heights(self) -> tuple[int, ...]:
+        """The heights of the blocks that changed the voters, in ascending order."""
         return tuple(self._heights[1:])
 
-    def block(self, header: BlockHeader) -> None:
-        """Take the next block."""
+    def add_block(self, header: BlockHeader) -> None:
+        """Record the voters of the next block."""
         if header.voters != self._sets[-1]:
             self._heights.append(header.height)
             self._sets.append(header.voters)
 
-    def step_at(self, height: int) -> ConfigChange | None:
-        """Return the configuration step that the block at `height` executed, or None."""
-        return step_between(self._at(height - 1), self._at(height))
+    def config_change_at(self, height: int) -> ConfigChange | None:
+        """Return the configuration change that the block at `height` applied, if any."""
+        return config_change_between(self._voters_after(height - 1), self._voters_after(height))
 
-    def required(self, height: int) -> tuple[tuple[NodeId, ...], ...]:
-        """Return the voter sets that must each certify the block at `height`, ≥ 1."""
-        return required_sets(self._at(height - 1), self._at(height))
+    def required_sets(self, height: int) -> tuple[tuple[NodeId, ...], ...]:
+        """Return the voter sets that must each certify the block at `height` (at least 1)."""
+        return required_sets(self._voters_after(height - 1), self._voters_after(height))
 
-    def _at(self, height: int) -> VoterSets:
-        """Return the voters in force after the block at `height`."""
+    def _voters_after(self, height: int) -> VoterSets:
         return self._sets[bisect_right(self._heights, height) - 1]
 
 
 @dataclass(slots=True)
-class CertifiedResult:
-    """The result for a store's certificates. newest: the highest valid one."""
+class CertificatesResult:
+    """The number of valid certificates, the highest of them, and the findings about the others."""
 
     newest: Certificate | None = None
     count: int = 0
     findings: list[Finding] = field(default_factory=list)
 
 
-def judge_certificates(
+def verify_certificates(
     stored: Iterator[tuple[bytes, bytes]],
     *,
     ledger_id: bytes,
-    lying_voters: int,
+    byzantine_voters: int,
     history: VoterHistory,
-    block_end: BlockEnd,
-    continued_at: int = 0,
-) -> CertifiedResult:
-    """Check certificates in the order of their keys.
+    get_tree_head: TreeHeadLookup,
+    successor_height: int = 0,
+) -> CertificatesResult:
+    """Verify a ledger's stored certificates.
 
-    lying_voters: as in genesis. block_end: gives tree size and root by height. continued_at: the
-    height at which another ledger continues this one, or 0. That ledger's genesis has the
-    certificate of this height.
+    Args:
+        stored: Store keys and encoded certificates, in key order.
+        lying_voters: The number of Byzantine voters that the genesis tolerates.
+        successor_height: The height at which a successor ledger takes over, or 0 if there is none.
+            The certificate for that height is in the successor's genesis.
     """
-    made = CertifiedResult()
-    waiting = list(history.changes)
+    result = CertificatesResult()
+    uncertified_changes = list(history.change_heights)
     for key, value in stored:
-        place = f"certificate {int.from_bytes(key[1:], 'big')}"
+        location = f"certificate {int.from_bytes(key[1:], 'big')}"
         try:
             certificate = parse_certificate(value)
-            _check_place(certificate, key, block_end)
+            _check_matches_block(certificate, key, get_tree_head)
             check_certificate(
                 certificate,
                 ledger_id=ledger_id,
-                voter_sets=history.required(certificate.height),
-                lying_voters=lying_voters,
+                voter_sets=history.required_sets(certificate.height),
+                byzantine_voters=byzantine_voters,
             )
         except LedgerError as error:
-            made.findings.append(Finding("certificate-invalid", place, str(error)))
+            result.findings.append(Finding("certificate-invalid", location, str(error)))
             continue
-        if waiting and certificate.height > waiting[0]:
-            detail = (
-                f"certificates above it, from height {certificate.height} on, count for nothing"
+        if uncertified_changes and certificate.height > uncertified_changes[0]:
+            detail = f"certificates from height {certificate.height} on cannot be trusted"
+            result.findings.append(
+                Finding("voter-change-uncertified", f"block {uncertified_changes[0]}", detail)
             )
-            made.findings.append(Finding("voter-change-uncertified", f"block {waiting[0]}", detail))
             break
-        if waiting and certificate.height == waiting[0]:
-            del waiting[0]
-        made.count += 1
-        made.newest = certificate
+        if uncertified_changes and certificate.height == uncertified_changes[0]:
+            del uncertified_changes[0]
+        result.count += 1
+        result.newest = certificate
     else:
-        if waiting and waiting[0] < continued_at:
+        if uncertified_changes and uncertified_changes[0] < successor_height:
             detail = (
-                f"the ledger that continues this one from height {continued_at} counts for nothing"
+                f"the successor ledger that starts at height {successor_height} cannot be trusted"
             )
-            made.findings.append(Finding("voter-change-uncertified", f"block {waiting[0]}", detail))
-    return made
+            result.findings.append(
+                Finding("voter-change-uncertified", f"block {uncertified_changes[0]}", detail)
+            )
+    return result
 
 
-class _Elsewhere(LedgerError):
-    """A certificate for a block of another ledger."""
+class _BlockMismatch(LedgerError):
+    """A certificate does not match this ledger's block at its height."""
 
 
-def _check_place(certificate: Certificate, key: bytes, block_end: BlockEnd) -> None:
-    end = block_end(certificate.height)
-    if key != store_keys.certificate_key(Height(certificate.height)) or end != (
+def _check_matches_block(
+    certificate: Certificate, key: bytes, get_tree_head: TreeHeadLookup
+) -> None:
+    tree_head = get_tree_head(certificate.height)
+    if key != store_keys.certificate_key(Height(certificate.height)) or tree_head != (
         certificate.tree_size,
         certificate.root,
     ):
-        raise _Elsewhere("certificate", "it is on another ledger's block")
+        raise _BlockMismatch("certificate", "it certifies a block of a different ledger")

@@ -1,102 +1,123 @@
-"""Stable codes of an auditor's findings, with their meaning and what to do."""
+"""Findings of the ledger verifier: their stable codes, meanings and remedies."""
 
 from dataclasses import dataclass
 
 from contracts.refusals import Explanation
 
-_KEEP = "Keep the copy as evidence; compare it with another node's ledger."
+_KEEP_AS_EVIDENCE = "Keep this copy as evidence, and compare it with another node's ledger."
 
 FINDINGS: dict[str, Explanation] = {
     "genesis-invalid": Explanation(
-        "The genesis file is not one that every founder signed.",
-        "Compare its fingerprint with a founder by telephone.",
+        "The genesis file is invalid, or not signed by every founder.",
+        "Confirm its fingerprint with a founder by telephone.",
     ),
-    "file-damaged": Explanation(
-        "A file of the store is not what its own checksums say.",
-        "The copy or the disk is damaged, or somebody changed it: copy again, then compare.",
+    "file-corrupt": Explanation(
+        "A store file does not match its own checksums.",
+        "The copy or the disk is corrupt, or was tampered with. Copy it again and compare the "
+        "copies.",
     ),
     "store-unreadable": Explanation(
         "The store cannot be opened or read.", "Copy the directory again from a stopped node."
     ),
-    "other-ledger": Explanation(
-        "The ledger is another one than this genesis file starts. That accuses nobody.",
-        "Give the genesis file of this ledger, and compare its fingerprint by telephone.",
+    "ledger-mismatch": Explanation(
+        "The ledger does not belong to this genesis file. This is no evidence of misbehaviour.",
+        "Use this ledger's genesis file, and confirm its fingerprint by telephone.",
     ),
     "blocks-missing": Explanation(
-        "The copy is of a new node, to which older blocks are still to come. That accuses nobody.",
-        "Take the copy of another node, or copy this one again once `blocks_missing` in "
-        "GET /v1/status is 0.",
+        "The copy is from a new node that is still backfilling older blocks. This is no evidence "
+        "of misbehaviour.",
+        "Use a copy from another node, or copy this one again once `blocks_missing` in GET "
+        "/v1/status is 0.",
     ),
     "malformed-leaf": Explanation(
-        "A leaf is neither a record nor a block header that this version can read.",
-        f"Install the newest version. If it finds the same: {_KEEP[0].lower()}{_KEEP[1:]}",
+        "A leaf is neither a record nor a block header that this version can parse.",
+        "Upgrade to the newest version. If the finding persists: "
+        f"{_KEEP_AS_EVIDENCE[0].lower()}{_KEEP_AS_EVIDENCE[1:]}",
     ),
-    "bad-signature": Explanation("A record's signature is not its author's.", _KEEP),
+    "bad-signature": Explanation(
+        "A record does not have a valid signature from its author.", _KEEP_AS_EVIDENCE
+    ),
     "attachment-mismatch": Explanation(
-        "A record's attachment differs from its signed header.", _KEEP
+        "A record's attachment does not match its signed header.", _KEEP_AS_EVIDENCE
     ),
     "broken-link": Explanation(
-        "A block does not follow from the one before it: height, hash, time or tree.", _KEEP
+        "A block's height, hash, time or Merkle tree is inconsistent with the previous block.",
+        _KEEP_AS_EVIDENCE,
     ),
-    "incomplete-block": Explanation("The ledger ends within a block.", _KEEP),
+    "incomplete-block": Explanation("The ledger ends in the middle of a block.", _KEEP_AS_EVIDENCE),
     "record-refused": Explanation(
-        "The ledger holds a record that the contracts refuse where it stands.", _KEEP
+        "The ledger contains a record that the contracts refuse at that position.",
+        _KEEP_AS_EVIDENCE,
     ),
     "wrong-block": Explanation(
-        "Executing a block's records gives another state or header than the ledger holds.", _KEEP
+        "Replaying a block's records produces a state or header that differs from the stored one.",
+        _KEEP_AS_EVIDENCE,
     ),
-    "key-missing": Explanation("The store lacks something that follows from its blocks.", _KEEP),
-    "key-differs": Explanation(
-        "The store holds another value than follows from its blocks.", _KEEP
+    "key-missing": Explanation(
+        "A key that derives from the blocks is missing from the store.", _KEEP_AS_EVIDENCE
+    ),
+    "value-mismatch": Explanation(
+        "A stored value differs from the one derived from the blocks.", _KEEP_AS_EVIDENCE
     ),
     "key-unexpected": Explanation(
-        "The store holds something that does not follow from its blocks.", _KEEP
+        "The store contains a key that does not derive from the blocks.", _KEEP_AS_EVIDENCE
     ),
     "entry-invalid": Explanation(
-        "A Raft entry is not what its leader signed, or not what its block was made of.", _KEEP
+        "A Raft entry does not match its leader's signature, or the block that was built from it.",
+        _KEEP_AS_EVIDENCE,
     ),
     "certificate-invalid": Explanation(
-        "A certificate is damaged, is for another block, or lacks valid signatures of enough "
-        "voters.",
-        _KEEP,
+        "A certificate is corrupt, is for a different block, or lacks a quorum of valid "
+        "signatures.",
+        _KEEP_AS_EVIDENCE,
     ),
     "certificate-missing": Explanation(
-        "No block is certified, so nobody vouches for this ledger.",
-        "Ask another node for its newest certificate.",
+        "No block has a certificate, so no voters vouch for this ledger.",
+        "Get the newest certificate from another node.",
     ),
     "voter-change-uncertified": Explanation(
-        "A block changed the voters and has no certificate by the old and the new ones, so nothing "
-        "after it counts.",
-        "Ask another node for that block's certificate; if none has it, keep the copy as evidence.",
+        "A block changed the voters but is not certified by both the old and the new voters, so "
+        "no later block can be trusted.",
+        "Get that block's certificate from another node. If none has it, keep this copy as "
+        "evidence.",
     ),
-    "mark-invalid": Explanation("A node's own mark contradicts its blocks.", _KEEP),
+    "metadata-invalid": Explanation(
+        "The node's own metadata in the store is inconsistent with its blocks.", _KEEP_AS_EVIDENCE
+    ),
     "ledger-shorter": Explanation(
-        "The ledger ends before the checkpoint that was seen earlier.",
-        "Ask the node for the rest; if it has none, it has lost or hidden blocks.",
+        "The ledger ends before the checkpoint that an earlier audit verified.",
+        "Fetch the remaining blocks from the node. If it has none, it has lost or is withholding "
+        "blocks.",
     ),
-    "ledger-continued": Explanation(
-        "Another ledger continues this one, and was seen earlier.",
-        "Verify the newer ledger. To read this one nevertheless, use `audit verify --forget`.",
+    "ledger-superseded": Explanation(
+        "An earlier audit verified a successor of this ledger.",
+        "Verify the successor ledger. To read this one anyway, use `audit verify --forget`.",
     ),
     "ledger-forked": Explanation(
-        "The ledger differs from the checkpoint that was seen earlier.",
-        "Keep both: two certified checkpoints that contradict each other name the liars.",
+        "The ledger is inconsistent with the checkpoint that an earlier audit verified.",
+        "Keep both: two conflicting certified checkpoints identify the Byzantine voters.",
     ),
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One fault of a ledger. place: where a person can look it up. detail: the exact fault."""
+    """A problem that the verifier found in a ledger.
+
+    Attributes:
+        code: A key of `FINDINGS`.
+        location: Where the problem is, for example "block 12" or "leaf 340".
+        detail: What exactly is wrong.
+    """
 
     code: str
-    place: str
+    location: str
     detail: str
 
     def __post_init__(self) -> None:
-        assert self.code in FINDINGS, f"{self.code} is not in the table of findings"
+        assert self.code in FINDINGS, f"unknown finding code {self.code}"
 
     @property
     def explanation(self) -> Explanation:
-        """Meaning of the code, and what to do."""
+        """The meaning of the code, and its remedy."""
         return FINDINGS[self.code]

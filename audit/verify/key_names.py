@@ -1,14 +1,14 @@
-"""Readable names for a store's keys (`ledger.store_keys`)."""
+"""Human-readable names for store keys (`ledger.store_keys`)."""
 
 from ledger import store_keys
 
-KINDS: dict[bytes, str] = {
+KEY_KINDS: dict[bytes, str] = {
     store_keys.ATTACHED: "attachment",
     store_keys.BLOCK: "block",
     store_keys.CERTIFICATE: "certificate",
     store_keys.DOCUMENT: "document",
     store_keys.ENTRY: "Raft entry",
-    store_keys.HISTORY: "older value",
+    store_keys.BACKFILL: "historical value",
     store_keys.LIST_ITEM: "list item",
     store_keys.LEAF: "leaf",
     store_keys.MARK: "mark",
@@ -24,12 +24,12 @@ KINDS: dict[bytes, str] = {
 }
 
 
-def name_of(key: bytes) -> str:
-    """Name a stored key for a person."""
-    kind = KINDS.get(key[:1])
+def describe_key(key: bytes) -> str:
+    """Return a description of a store key for use in findings, for example "leaf 340"."""
+    kind = KEY_KINDS.get(key[:1])
     if kind is None:
         return f"key {key[:40].hex()}"
-    rest = key[1:]
-    if len(rest) == 8 and key[:1] not in (store_keys.STATE_PAGE, store_keys.STATE_VALUE):
-        return f"{kind} {store_keys.read_number(rest)}"
-    return f"{kind} {rest[:40].hex()}"
+    suffix = key[1:]
+    if len(suffix) == 8 and key[:1] not in (store_keys.STATE_PAGE, store_keys.STATE_VALUE):
+        return f"{kind} {store_keys.read_number(suffix)}"
+    return f"{kind} {suffix[:40].hex()}"

@@ -1,7 +1,7 @@
-"""Reading of a ledger's leaves in segments (`audit.verify.segments`), which are checked in advance.
+"""Pipelined reading of a ledger's leaves in segments (`audit.verify.segments`).
 
-While one segment is executed, the next `SEGMENTS_AHEAD` are checked on the caller's cores. Each
-segment has a limit of leaves and of bytes, so memory is bounded.
+While the caller executes one segment, workers verify the next `SEGMENTS_AHEAD`. Segments are
+limited in both leaves and bytes, so memory use is bounded.
 """
 
 from collections import deque
@@ -9,67 +9,82 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from audit.evidence.forks import Readable, check_older_blocks
-from audit.verify.segments import Judge, JudgedSegment, Leaf, Segment, judge_at_once, reread
+from audit.evidence.forks import KeyValueReader, check_backfill_complete
+from audit.verify.segments import (
+    Leaf,
+    Segment,
+    SegmentResult,
+    SegmentSubmitter,
+    parse_verified_leaves,
+    verify_inline,
+)
 from ledger import store_keys
 from ledger.records import Record
 from ledger.types import LeafIndex
 
-SEGMENT_LEAVES = 1_000
-"""Limit of a segment's leaves."""
+SEGMENT_LEAVES_MAX = 1_000
+"""Maximum number of leaves in a segment."""
 
 SEGMENT_BYTES_MAX = 4 * 1024 * 1024
-"""A segment with more bytes than this takes no further leaf."""
+"""A segment is closed as soon as it exceeds this size."""
 
 SEGMENTS_AHEAD = 8
-"""Limit of the segments that are checked in advance."""
+"""Maximum number of segments that are verified ahead of the caller."""
 
 _LEAVES_END = bytes([store_keys.LEAF[0] + 1])
 _ATTACHED_END = bytes([store_keys.ATTACHED[0] + 1])
-_NOTHING = (_ATTACHED_END, b"")
+_EXHAUSTED = (_ATTACHED_END, b"")
 
 
-def judged_segments(
-    source: Readable,
-    judge: Judge,
+def verify_segments(
+    source: KeyValueReader,
+    submit: SegmentSubmitter,
     *,
     first: int = 0,
     signatures: bool = True,
     attachments: bool = True,
     ahead: int = SEGMENTS_AHEAD,
-) -> Iterator[tuple[Segment, JudgedSegment]]:
-    """Yield all segments from leaf `first` on, in order, with their results. Raises Unreadable.
+) -> Iterator[tuple[Segment, SegmentResult]]:
+    """Yield each segment with its verification result, in ledger order.
 
-    signatures, attachments: whether these are checked.
+    Args:
+        first: The index of the first leaf to read.
+        signatures: Whether to verify the authors' signatures.
+        attachments: Whether to read and verify attachments.
+
+    Raises:
+        SourceUnreadable: The source failed.
     """
-    waiting: deque[tuple[Segment, Callable[[], JudgedSegment]]] = deque()
-    for segment in _segments(source, first, signatures=signatures, attachments=attachments):
-        waiting.append((segment, judge(segment)))
-        if len(waiting) > ahead:
-            done, result = waiting.popleft()
-            yield done, result()
-    while waiting:
-        done, result = waiting.popleft()
-        yield done, result()
+    in_flight: deque[tuple[Segment, Callable[[], SegmentResult]]] = deque()
+    for segment in _read_segments(source, first, signatures=signatures, attachments=attachments):
+        in_flight.append((segment, submit(segment)))
+        if len(in_flight) > ahead:
+            oldest, wait_for_result = in_flight.popleft()
+            yield oldest, wait_for_result()
+    while in_flight:
+        oldest, wait_for_result = in_flight.popleft()
+        yield oldest, wait_for_result()
 
 
-def read_leaves(source: Readable) -> Iterator[Leaf]:
-    """Yield all leaves with their attachments, without checking signatures.
+def read_leaves(source: KeyValueReader) -> Iterator[Leaf]:
+    """Yield all leaves with their attachments, without verifying signatures.
 
-    Raises Unreadable, and Malformed if older blocks are still to come.
+    Raises:
+        SourceUnreadable: The source failed.
+        Malformed: The store is still backfilling older blocks.
     """
-    check_older_blocks(source)
-    for segment, judged in judged_segments(source, judge_at_once, signatures=False, ahead=0):
-        yield from reread(segment, judged)
+    check_backfill_complete(source)
+    for segment, verification in verify_segments(source, verify_inline, signatures=False, ahead=0):
+        yield from parse_verified_leaves(segment, verification)
 
 
-def _segments(
-    source: Readable, first: int, *, signatures: bool, attachments: bool
+def _read_segments(
+    source: KeyValueReader, first: int, *, signatures: bool, attachments: bool
 ) -> Iterator[Segment]:
-    beside: Iterator[tuple[bytes, bytes]] = iter(())
+    stored_attachments: Iterator[tuple[bytes, bytes]] = iter(())
     if attachments:
-        beside = source.scan(store_keys.attached_key(LeafIndex(first)), _ATTACHED_END)
-    key_beside, value_beside = next(beside, _NOTHING)
+        stored_attachments = source.scan(store_keys.attached_key(LeafIndex(first)), _ATTACHED_END)
+    attachment_key, attachment = next(stored_attachments, _EXHAUSTED)
     leaves: list[bytes] = []
     attached: list[bytes | None] = []
     size_bytes = 0
@@ -77,28 +92,28 @@ def _segments(
     for index, (key, data) in enumerate(
         source.scan(store_keys.leaf_key(LeafIndex(first)), _LEAVES_END), start=first
     ):
-        number = index.to_bytes(8, "big")
-        if key != store_keys.LEAF + number:
-            yield Segment(start, leaves, attached, signatures, gap=True)
+        encoded_index = index.to_bytes(8, "big")
+        if key != store_keys.LEAF + encoded_index:
+            yield Segment(start, leaves, attached, signatures, ends_at_gap=True)
             return
         leaves.append(data)
         size_bytes += len(data)
         if attachments:
-            wanted = store_keys.ATTACHED + number
-            while key_beside < wanted:
-                key_beside, value_beside = next(beside, _NOTHING)
-            if key_beside == wanted:
-                attached.append(value_beside)
-                size_bytes += len(value_beside)
+            expected_key = store_keys.ATTACHED + encoded_index
+            while attachment_key < expected_key:
+                attachment_key, attachment = next(stored_attachments, _EXHAUSTED)
+            if attachment_key == expected_key:
+                attached.append(attachment)
+                size_bytes += len(attachment)
             else:
                 attached.append(None)
-        if len(leaves) >= SEGMENT_LEAVES or size_bytes > SEGMENT_BYTES_MAX:
+        if len(leaves) >= SEGMENT_LEAVES_MAX or size_bytes > SEGMENT_BYTES_MAX:
             yield Segment(start, leaves, attached, signatures)
             start, leaves, attached, size_bytes = index + 1, [], [], 0
     if leaves:
         yield Segment(start, leaves, attached, signatures)
 
 
-def with_attached(record: Record, attached: bytes) -> Record:
-    """Return the record with its attachment."""
+def with_attachment(record: Record, attached: bytes) -> Record:
+    """Return a copy of the record that includes its attachment."""
     return msgspec.structs.replace(record, attached=attached)

@@ -1,12 +1,12 @@
-"""Checks of a part of the ledger that need no other part. They can run on any machine.
+"""Stateless verification of ledger segments, which can run in parallel on any machine.
 
-A segment is leaves in order, with their attachments. `judge_segment` checks canonical bytes,
-authors' signatures, and attachments against headers and lines. It also hashes leaves and records.
-It knows no state, so all cores of this or other machines can check segments. The contracts need the
-state and follow in order.
+A segment is a run of consecutive leaves with their attachments. `verify_segment` checks canonical
+encoding, authors' signatures, and attachments against their headers and receipt lines. It also
+hashes the leaves and records. None of this needs the ledger's state; the contracts, which do, run
+sequentially afterwards.
 
-The result is small: it has only the hashes of correct records. The process with the leaves reads
-them again (`reread`) without a second check of their encoding.
+The result is small, because for a valid record it contains only hashes. The main process then
+parses the leaves itself (`parse_verified_leaves`), skipping the encoding check.
 """
 
 from collections.abc import Callable, Iterator
@@ -15,7 +15,7 @@ from hashlib import sha256
 import msgspec
 
 from audit.verify.findings import Finding
-from contracts.state_machine import attachment_fault
+from contracts.state_machine import find_attachment_error
 from ledger.blocks import BlockHeader, parse_any_leaf, reread_leaf
 from ledger.errors import Malformed
 from ledger.records import Record, record_of_leaf, reread_record
@@ -24,66 +24,72 @@ from ledger.types import HASH_BYTES
 
 
 class Segment(msgspec.Struct, frozen=True, array_like=True):
-    """Consecutive leaves.
+    """A run of consecutive leaves.
 
-    attached: the attachment held for each leaf, in the same order, or empty if attachments are not
-    checked. first: index of the first leaf. signatures: whether to check authors' signatures. gap:
-    True if the next leaf is missing although later ones exist.
+    Attributes:
+        first: The index of the first leaf.
+        attached: Each leaf's stored attachment, or an empty list if attachments are not verified.
+        check_signatures: Whether to verify the authors' signatures.
+        ends_at_gap: Whether the next leaf is missing although later ones exist.
     """
 
     first: int
     leaves: list[bytes]
     attached: list[bytes | None]
-    signatures: bool
-    gap: bool = False
+    check_signatures: bool
+    ends_at_gap: bool = False
 
 
-class JudgedSegment(msgspec.Struct, frozen=True, array_like=True):
-    """The result for a segment. Places count from its first leaf.
+class SegmentResult(msgspec.Struct, frozen=True, array_like=True):
+    """The result of verifying a segment. Offsets are relative to its first leaf.
 
-    leaf_hashes, record_ids: 32 bytes for each leaf up to the first unreadable one; a block header's
-    record id is zero. unsigned: places of records with an invalid signature. findings: (place,
-    code, detail); the last one's place may be the unreadable leaf's.
+    Attributes:
+        leaf_hashes: 32 bytes per leaf, up to the first malformed leaf.
+        record_ids: 32 bytes for each of the same leaves; all zeros for a block header.
+        bad_signatures: The offsets of records with an invalid signature.
+        findings: Tuples of offset, code and detail. The last one may be about the malformed leaf.
     """
 
     leaf_hashes: bytes
     record_ids: bytes
-    unsigned: list[int]
+    bad_signatures: list[int]
     findings: list[tuple[int, str, str]]
 
 
-Judge = Callable[[Segment], Callable[[], JudgedSegment]]
-"""Function that starts the check of a segment, and returns a function that waits for the result."""
+SegmentSubmitter = Callable[[Segment], Callable[[], SegmentResult]]
+"""Starts verifying a segment, and returns a function that waits for the result."""
 
 
 class Leaf(msgspec.Struct, frozen=True, gc=False):
-    """One leaf. parsed: None if the leaf is unreadable or missing; then no leaf follows.
+    """A leaf with the result of its stateless verification.
 
-    leaf_hash: its hash. signed: False if its author's signature was checked and is invalid.
-    finding: an error in it or its attachment, other than its signature.
+    Attributes:
+        parsed: None if the leaf is malformed or missing, in which case no leaf follows.
+        signature_valid: False if the author's signature was checked and is invalid.
+        finding: Any other problem with the leaf or its attachment.
     """
 
     index: int
     data: bytes
     parsed: Record | BlockHeader | None
     leaf_hash: bytes = b""
-    signed: bool = True
+    signature_valid: bool = True
     finding: Finding | None = None
 
 
 _NO_RECORD = bytes(HASH_BYTES)
 _ENCODER = msgspec.msgpack.Encoder()
-_SEGMENT = msgspec.msgpack.Decoder(Segment)
-_JUDGED = msgspec.msgpack.Decoder(JudgedSegment)
+_SEGMENT_DECODER = msgspec.msgpack.Decoder(Segment)
+_RESULT_DECODER = msgspec.msgpack.Decoder(SegmentResult)
 
 
-def judge_segment(segment: Segment) -> JudgedSegment:
-    """Check everything in a segment that needs no other part of the ledger."""
+def verify_segment(segment: Segment) -> SegmentResult:
+    """Run all checks on a segment that do not depend on the rest of the ledger."""
     hashes: list[bytes] = []
     record_ids: list[bytes] = []
-    unsigned: list[int] = []
+    bad_signatures: list[int] = []
     findings: list[tuple[int, str, str]] = []
-    for place, data in enumerate(segment.leaves):
+    for offset, data in enumerate(segment.leaves):
         try:
             parsed = parse_any_leaf(data)
             if isinstance(parsed, BlockHeader):
@@ -91,70 +97,77 @@ def judge_segment(segment: Segment) -> JudgedSegment:
             else:
                 record = record_of_leaf(parsed, data)
                 record_ids.append(record.record_id)
-                if segment.signatures and not verify(
+                if segment.check_signatures and not verify(
                     record.header.key, record.statement(), record.signature
                 ):
-                    unsigned.append(place)
-                attached = segment.attached[place] if segment.attached else None
-                fault = None if attached is None else attachment_fault(record, attached)
-                if fault is not None:
-                    findings.append((place, "attachment-mismatch", fault))
+                    bad_signatures.append(offset)
+                attached = segment.attached[offset] if segment.attached else None
+                problem = None if attached is None else find_attachment_error(record, attached)
+                if problem is not None:
+                    findings.append((offset, "attachment-mismatch", problem))
         except Malformed as error:
-            findings.append((place, "malformed-leaf", str(error)))
+            findings.append((offset, "malformed-leaf", str(error)))
             break
         hashes.append(sha256(b"\x00" + data).digest())
-    return JudgedSegment(b"".join(hashes), b"".join(record_ids[: len(hashes)]), unsigned, findings)
+    return SegmentResult(
+        b"".join(hashes), b"".join(record_ids[: len(hashes)]), bad_signatures, findings
+    )
 
 
-def judge_at_once(segment: Segment) -> Callable[[], JudgedSegment]:
-    """Check a segment before returning. This is a `Judge`."""
-    judged = judge_segment(segment)
-    return lambda: judged
+def verify_inline(segment: Segment) -> Callable[[], SegmentResult]:
+    """Verify a segment synchronously. This is the simplest `SegmentSubmitter`."""
+    result = verify_segment(segment)
+    return lambda: result
 
 
-def judge_bytes(data: bytes) -> bytes:
-    """Run `judge_segment` for another process, from `segment_bytes` to `parse_judged`."""
-    return _ENCODER.encode(judge_segment(_SEGMENT.decode(data)))
+def verify_encoded_segment(data: bytes) -> bytes:
+    """Run `verify_segment` in a worker, on the output of `encode_segment`."""
+    return _ENCODER.encode(verify_segment(_SEGMENT_DECODER.decode(data)))
 
 
-def segment_bytes(segment: Segment) -> bytes:
-    """Encode a segment for another process."""
+def encode_segment(segment: Segment) -> bytes:
+    """Encode a segment for a worker."""
     return _ENCODER.encode(segment)
 
 
-def parse_judged(data: bytes) -> JudgedSegment:
-    """Decode another process's result."""
-    return _JUDGED.decode(data)
+def decode_result(data: bytes) -> SegmentResult:
+    """Decode the output of `verify_encoded_segment`."""
+    return _RESULT_DECODER.decode(data)
 
 
-def reread(segment: Segment, judged: JudgedSegment) -> Iterator[Leaf]:
-    """Yield the segment's leaves with their results.
+def parse_verified_leaves(segment: Segment, result: SegmentResult) -> Iterator[Leaf]:
+    """Parse a verified segment's leaves, and yield each with its result.
 
-    If a leaf is unreadable or missing, it is the last one, and its `parsed` is None.
+    Iteration ends with the first malformed or missing leaf, whose `parsed` is None.
     """
-    hashes, record_ids = judged.leaf_hashes, judged.record_ids
-    found = {place: (code, detail) for place, code, detail in judged.findings}
-    unsigned = frozenset(judged.unsigned)
-    readable = len(hashes) // HASH_BYTES
-    for place in range(readable):
-        index, data = segment.first + place, segment.leaves[place]
-        at = place * HASH_BYTES
-        digest = hashes[at : at + HASH_BYTES]
+    hashes, record_ids = result.leaf_hashes, result.record_ids
+    findings = {offset: (code, detail) for offset, code, detail in result.findings}
+    bad_signatures = frozenset(result.bad_signatures)
+    parsed_count = len(hashes) // HASH_BYTES
+    for offset in range(parsed_count):
+        index, data = segment.first + offset, segment.leaves[offset]
+        start = offset * HASH_BYTES
+        digest = hashes[start : start + HASH_BYTES]
         leaf = reread_leaf(data)
         if isinstance(leaf, BlockHeader):
             yield Leaf(index, data, leaf, digest)
             continue
-        finding = None if place not in found else _finding(index, *found[place])
-        attached = segment.attached[place] if segment.attached and finding is None else None
-        record = reread_record(leaf, data, record_ids[at : at + HASH_BYTES], attached)
-        yield Leaf(index, data, record, digest, place not in unsigned, finding)
-    index = segment.first + readable
-    if readable < len(segment.leaves):
-        yield Leaf(index, segment.leaves[readable], None, finding=_finding(index, *found[readable]))
-    elif segment.gap:
-        gap = _finding(index, "key-missing", "the leaves have a gap")
+        finding = None if offset not in findings else _leaf_finding(index, *findings[offset])
+        attached = segment.attached[offset] if segment.attached and finding is None else None
+        record = reread_record(leaf, data, record_ids[start : start + HASH_BYTES], attached)
+        yield Leaf(index, data, record, digest, offset not in bad_signatures, finding)
+    index = segment.first + parsed_count
+    if parsed_count < len(segment.leaves):
+        yield Leaf(
+            index,
+            segment.leaves[parsed_count],
+            None,
+            finding=_leaf_finding(index, *findings[parsed_count]),
+        )
+    elif segment.ends_at_gap:
+        gap = _leaf_finding(index, "key-missing", "the leaves have a gap")
         yield Leaf(index, b"", None, finding=gap)
 
 
-def _finding(index: int, code: str, detail: str) -> Finding:
+def _leaf_finding(index: int, code: str, detail: str) -> Finding:
     return Finding(code, f"leaf {index}", detail)

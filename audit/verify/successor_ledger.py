@@ -1,14 +1,14 @@
-"""Ledgers that were continued by others: which one a source holds, and what was certified later.
+"""Identification of predecessor ledgers, and of the records that disaster recovery orphaned.
 
-Voters that were lost may come back, and certify blocks of the old ledger until they learn of the
-new one. These blocks are genuine, and not part of the new ledger.
+Lost voters may come back and keep certifying blocks of the predecessor until they learn of its
+successor. Those blocks are genuine, but are not part of the successor ledger.
 """
 
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from ledger import store_keys
 from ledger.blocks import BlockHeader, parse_any_leaf
 from ledger.checkpoints import Checkpoint
@@ -22,7 +22,7 @@ _LEAVES_END = bytes([store_keys.LEAF[0] + 1])
 
 @dataclass(frozen=True, slots=True)
 class OrphanedRecord:
-    """A record that the old ledger certified after its continuation had begun."""
+    """A record that the predecessor certified after the point where its successor starts."""
 
     height: int
     record_id: str
@@ -30,29 +30,33 @@ class OrphanedRecord:
     kind: str
 
 
-def ledger_in(source: Readable, genesis: GenesisFile) -> GenesisFile:
-    """Return the genesis file of the ledger in a source: this one, or one that it continues."""
-    while genesis.before is not None:
-        found = next((each.ledger_id for each, _ in _blocks_since(source, genesis)), None)
-        if found is None:
+def identify_ledger(source: KeyValueReader, genesis: GenesisFile) -> GenesisFile:
+    """Return the genesis file of the ledger in `source`: `genesis` or one of its predecessors."""
+    while genesis.predecessor is not None:
+        ledger_id = next(
+            (header.ledger_id for header, _ in _read_blocks_since(source, genesis)), None
+        )
+        if ledger_id is None:
             stored = source.get(store_keys.GENESIS_MARK)
             if stored in (None, genesis.genesis_bytes):
                 return genesis
-        elif found == genesis.ledger_id:
+        elif ledger_id == genesis.ledger_id:
             return genesis
-        genesis = genesis.before
+        genesis = genesis.predecessor
     return genesis
 
 
-def certified_later(
-    source: Readable, genesis: GenesisFile, certified: Checkpoint | None
+def find_orphaned_records(
+    source: KeyValueReader, genesis: GenesisFile, certified: Checkpoint | None
 ) -> tuple[OrphanedRecord, ...]:
-    """Return the records that a continued ledger certified after its end.
+    """Return the records that a predecessor certified after the point where its successor starts.
 
-    certified: the source's newest certified checkpoint. genesis: of the ledger that continues it.
+    Args:
+        genesis: The genesis file of the successor ledger.
+        certified: The newest certified checkpoint in `source`.
     """
-    for before, after in pairwise(genesis.lineage):
-        if certified is not None and certified.ledger_id == before.ledger_id:
+    for predecessor, successor in pairwise(genesis.lineage):
+        if certified is not None and certified.ledger_id == predecessor.ledger_id:
             return tuple(
                 OrphanedRecord(
                     header.height,
@@ -60,23 +64,23 @@ def certified_later(
                     record.header.department,
                     record.header.kind,
                 )
-                for header, leaves in _blocks_since(source, after)
+                for header, leaves in _read_blocks_since(source, successor)
                 if header.height <= certified.height
                 for record in map(parse_leaf, leaves)
             )
     return ()
 
 
-def _blocks_since(
-    source: Readable, genesis: GenesisFile
+def _read_blocks_since(
+    source: KeyValueReader, genesis: GenesisFile
 ) -> Iterator[tuple[BlockHeader, list[bytes]]]:
-    """Yield the blocks after the place at which a ledger begins that continues another one.
+    """Yield each block after the start of a successor ledger, as its header and record leaves.
 
-    Each comes with its records' leaves. Ends at a leaf that cannot be read.
+    Iteration stops at the first malformed leaf.
     """
-    continued = genesis.genesis.continues
-    assert continued is not None, "it continues a ledger"
-    start = store_keys.leaf_key(LeafIndex(continued.certificate.tree_size))
+    predecessor = genesis.genesis.continues
+    assert predecessor is not None, "the genesis must be that of a successor ledger"
+    start = store_keys.leaf_key(LeafIndex(predecessor.certificate.tree_size))
     leaves: list[bytes] = []
     for _, leaf in source.scan(start, _LEAVES_END):
         try:

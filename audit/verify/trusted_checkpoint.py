@@ -1,6 +1,7 @@
-"""The last checkpoint that this auditor saw of each ledger, in small files that never go back.
+"""Persistent storage of the newest checkpoint that this auditor has verified for each ledger.
 
-Beside them is the auditor's own secret, which seals unfinished audits.
+A stored checkpoint only moves forward, which lets a later audit detect a rollback or a fork. The
+same directory holds the auditor's MAC key for saved progress (`audit.verify.resume`).
 """
 
 import json
@@ -15,23 +16,27 @@ from ledger.genesis import GenesisFile
 _SECRET_BYTES = 32
 
 
-class MemoryDamaged(Exception):
-    """The file of a remembered checkpoint cannot be read."""
+class CheckpointStoreCorrupt(Exception):
+    """A trusted checkpoint file or the auditor's MAC key cannot be read."""
 
-    remedy = "Compare with another auditor's; only then remove the file named here."
+    remedy = "Compare with another auditor's checkpoint before you delete this file."
 
 
-def default_folder() -> Path:
-    """Return the folder: CONCORDAT_AUDIT_MEMORY, or one in the user's state folder."""
-    chosen = os.environ.get("CONCORDAT_AUDIT_MEMORY")
-    if chosen:
-        return Path(chosen)
+def default_directory() -> Path:
+    """Return CONCORDAT_AUDIT_STATE_DIR, or else a directory under the user's XDG state home."""
+    configured = os.environ.get("CONCORDAT_AUDIT_STATE_DIR")
+    if configured:
+        return Path(configured)
     state = os.environ.get("XDG_STATE_HOME")
     return (Path(state) if state else Path.home() / ".local" / "state") / "concordat" / "audit"
 
 
-def parse_remembered(ledger_id: bytes, content: Any) -> Checkpoint:
-    """Make a checkpoint from the JSON of its file. Raises ValueError, KeyError or TypeError."""
+def parse_trusted_checkpoint(ledger_id: bytes, content: Any) -> Checkpoint:
+    """Convert the decoded JSON of a trusted checkpoint file to a checkpoint.
+
+    Raises:
+        ValueError, KeyError, TypeError: The content is malformed.
+    """
     return Checkpoint(
         ledger_id,
         int(content["height"]),
@@ -41,31 +46,34 @@ def parse_remembered(ledger_id: bytes, content: Any) -> Checkpoint:
 
 
 class TrustedCheckpointStore:
-    """A folder with one checkpoint file for each ledger."""
+    """A directory with one checkpoint file per ledger.
 
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
+    Methods raise CheckpointStoreCorrupt if a file cannot be read.
+    """
 
-    def recall(self, ledger_id: bytes) -> Checkpoint | None:
-        """Return the highest certified checkpoint seen so far, or None. Raises MemoryDamaged."""
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+
+    def load(self, ledger_id: bytes) -> Checkpoint | None:
+        """Return the highest certified checkpoint seen for a ledger, or None."""
         path = self._path(ledger_id)
         try:
             content = json.loads(path.read_text(encoding="utf-8"))
-            return parse_remembered(ledger_id, content)
+            return parse_trusted_checkpoint(ledger_id, content)
         except FileNotFoundError:
             return None
         except (OSError, ValueError, KeyError, TypeError) as error:
-            raise MemoryDamaged(f"{path}: {error}") from None
+            raise CheckpointStoreCorrupt(f"{path}: {error}") from None
 
-    def newest(self, genesis: GenesisFile) -> Checkpoint | None:
-        """Recall the newest ledger that was seen: the genesis', or one that it continues."""
-        recalled = (self.recall(each.ledger_id) for each in reversed(genesis.lineage))
-        return next(filter(None, recalled), None)
+    def load_newest(self, genesis: GenesisFile) -> Checkpoint | None:
+        """Return the checkpoint of the newest ledger in the genesis file's lineage that has one."""
+        checkpoints = (self.load(file.ledger_id) for file in reversed(genesis.lineage))
+        return next(filter(None, checkpoints), None)
 
-    def remember(self, checkpoint: Checkpoint) -> None:
-        """Keep a checkpoint if it is higher than the kept one. Raises MemoryDamaged."""
-        known = self.recall(checkpoint.ledger_id)
-        if known is not None and known.height >= checkpoint.height:
+    def save(self, checkpoint: Checkpoint) -> None:
+        """Store a checkpoint if it is higher than the stored one."""
+        stored = self.load(checkpoint.ledger_id)
+        if stored is not None and stored.height >= checkpoint.height:
             return
         path = self._path(checkpoint.ledger_id)
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -76,31 +84,32 @@ class TrustedCheckpointStore:
         }
         temporary = path.with_suffix(".new")
         with temporary.open("wb") as file:
-            _write(file, (json.dumps(content) + "\n").encode())
+            _write_and_fsync(file, (json.dumps(content) + "\n").encode())
         temporary.replace(path)
 
-    def secret(self) -> bytes:
-        """Return this auditor's 32 secret bytes, drawn at first use. Raises MemoryDamaged."""
-        path = self._folder / "progress.key"
+    def get_secret(self) -> bytes:
+        """Return this auditor's 32-byte MAC key, generating it on first use."""
+        path = self._directory / "progress.key"
         try:
-            self._folder.mkdir(parents=True, exist_ok=True)
+            self._directory.mkdir(parents=True, exist_ok=True)
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-                _write(file, secrets.token_bytes(_SECRET_BYTES))
+                _write_and_fsync(file, secrets.token_bytes(_SECRET_BYTES))
         except FileExistsError:
             pass
         except OSError as error:
-            raise MemoryDamaged(f"{path}: {error}") from None
-        found = path.read_bytes()
-        if len(found) != _SECRET_BYTES:
-            raise MemoryDamaged(f"{path}: {len(found)} bytes instead of {_SECRET_BYTES}")
-        return found
+            raise CheckpointStoreCorrupt(f"{path}: {error}") from None
+        secret = path.read_bytes()
+        if len(secret) != _SECRET_BYTES:
+            raise CheckpointStoreCorrupt(
+                f"{path}: expected {_SECRET_BYTES} bytes, found {len(secret)}"
+            )
+        return secret
 
     def _path(self, ledger_id: bytes) -> Path:
-        return self._folder / f"{ledger_id.hex()}.json"
+        return self._directory / f"{ledger_id.hex()}.json"
 
 
-def _write(file: BinaryIO, content: bytes) -> None:
-    """Write a file so that it outlives a power cut. Raises OSError."""
+def _write_and_fsync(file: BinaryIO, content: bytes) -> None:
     file.write(content)
     file.flush()
     os.fsync(file.fileno())

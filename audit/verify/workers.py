@@ -1,7 +1,7 @@
 """Parallel verification of segments, in local processes or on a Dask cluster.
 
-Both submit `audit.verify.segments.judge_bytes` to a `concurrent.futures.Executor`, so both give the
-same result. Segments are sent as bytes; the results are about a hundred times smaller.
+Both submit `audit.verify.segments.verify_encoded_segment` to a `concurrent.futures.Executor`, so
+their results are identical. Segments are sent as bytes; results are about a hundred times smaller.
 """
 
 import gc
@@ -22,53 +22,57 @@ from threading import Thread
 from typing import Any
 
 from audit.verify.segments import (
-    JudgedSegment,
     Segment,
-    judge_at_once,
-    judge_bytes,
-    parse_judged,
-    segment_bytes,
+    SegmentResult,
+    decode_result,
+    encode_segment,
+    verify_encoded_segment,
+    verify_inline,
 )
 
-SEGMENTS_ALONE = 4
-"""Number of segments that this process checks itself before it starts others."""
+INLINE_SEGMENTS = 4
+"""Number of segments that are verified in this process before the pool is started."""
 
-GARBAGE_ALLOCATIONS = 50_000
-"""Number of new objects after which the garbage collector runs while cores check.
+GC_THRESHOLD = 50_000
+"""The garbage collector's generation 0 threshold during verification.
 
-Records form no cycles, so a run after every 700 objects, the default, would find nothing and take 1
-µs a record.
+Records form no reference cycles, so collecting every 700 allocations (the default) would free
+nothing and cost 1 µs per record.
 """
 
 CLUSTER_TIMEOUT_S = 20.0
-"""Time that the scheduler of a cluster and its first worker may take to answer at first."""
+"""Timeout for connecting to the Dask scheduler, and for its first worker to appear."""
 
-CLUSTER_PAUSE_S = 10.0
-"""Time to wait for a segment before asking whether any worker is left."""
+CLUSTER_POLL_INTERVAL_S = 10.0
+"""How long to wait for a result before checking that the cluster still has a worker."""
 
 _CLUSTER_REMEDY = (
-    "Start the scheduler and workers with this release, or leave --dask out: "
-    "all cores of this machine are used then."
+    "Start the scheduler and workers with this release, or omit --dask to use all cores of this "
+    "machine."
 )
 
 
 class WorkersUnavailable(Exception):
-    """No process can check segments. This says nothing about the ledger. remedy: what to do now."""
+    """No worker can verify segments. This says nothing about the ledger's validity.
 
-    def __init__(self, text: str, remedy: str) -> None:
-        super().__init__(text)
+    Attributes:
+        remedy: What the user should do.
+    """
+
+    def __init__(self, message: str, remedy: str) -> None:
+        super().__init__(message)
         self.remedy = remedy
 
 
-def _cores() -> int:
-    """Return the number of cores that this process may use. macOS only tells how many there are."""
+def _count_cores() -> int:
+    """Return the number of cores that this process may use (on macOS, the total number)."""
     if hasattr(os, "sched_getaffinity"):
         return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1
 
 
 def _submit(executor: Executor, segment: Segment) -> Future[bytes]:
-    return executor.submit(judge_bytes, segment_bytes(segment))
+    return executor.submit(verify_encoded_segment, encode_segment(segment))
 
 
 def _initialize_worker() -> None:
@@ -85,7 +89,7 @@ def _exit_with_parent() -> None:
     os._exit(1)
 
 
-def _pool_failed(error: Exception) -> WorkersUnavailable:
+def _pool_error(error: Exception) -> WorkersUnavailable:
     if isinstance(error, OSError):
         return WorkersUnavailable(
             f"worker processes cannot be started: {error}",
@@ -93,43 +97,43 @@ def _pool_failed(error: Exception) -> WorkersUnavailable:
         )
     return WorkersUnavailable(
         "a worker process terminated unexpectedly, possibly out of memory",
-        "Free some memory, or let the command run on fewer cores (on Linux: `taskset`).",
+        "Free some memory, or run the command on fewer cores (on Linux, with `taskset`).",
     )
 
 
-class Cores:
+class LocalWorkerPool:
     """Verifies segments in a pool of local processes. Use as a context manager.
 
-    The first `SEGMENTS_ALONE` segments are verified in this process, so a small ledger starts no
+    The first `INLINE_SEGMENTS` segments are verified in this process, so a small ledger starts no
     pool. Workers import the main module, which therefore needs a `__name__ == "__main__"` guard.
     """
 
     def __init__(self, processes: int | None = None) -> None:
-        """processes: ≥ 1, by default one for each core that this process may use."""
-        self._processes = processes or _cores()
+        """Configure a pool of `processes` workers, by default one per available core."""
+        self._processes = processes or _count_cores()
         self._executor: Executor | None = None
-        self._alone = SEGMENTS_ALONE
-        self._garbage = gc.get_threshold()
+        self._inline_remaining = INLINE_SEGMENTS
+        self._previous_gc_threshold = gc.get_threshold()
 
-    def __enter__(self) -> "Cores":
-        gc.set_threshold(GARBAGE_ALLOCATIONS, *self._garbage[1:])
+    def __enter__(self) -> "LocalWorkerPool":
+        gc.set_threshold(GC_THRESHOLD, *self._previous_gc_threshold[1:])
         return self
 
     def __exit__(self, *_: object) -> None:
-        gc.set_threshold(*self._garbage)
+        gc.set_threshold(*self._previous_gc_threshold)
         if self._executor is not None:
             self._executor.shutdown(cancel_futures=True)
 
-    def __call__(self, segment: Segment) -> Callable[[], JudgedSegment]:
+    def __call__(self, segment: Segment) -> Callable[[], SegmentResult]:
         """Start verifying a segment, and return a function that waits for the result.
 
         Raises:
             WorkersUnavailable: A worker died or cannot be started. The returned function raises it
                 too.
         """
-        if self._alone:
-            self._alone -= 1
-            return judge_at_once(segment)
+        if self._inline_remaining:
+            self._inline_remaining -= 1
+            return verify_inline(segment)
         try:
             if self._executor is None:
                 # Not "fork": this process has threads and an open LevelDB.
@@ -137,37 +141,42 @@ class Cores:
                 self._executor = ProcessPoolExecutor(self._processes, context, _initialize_worker)
             future = _submit(self._executor, segment)
         except (BrokenExecutor, OSError) as error:
-            raise _pool_failed(error) from None
-        return lambda: parse_judged(self._result(future))
+            raise _pool_error(error) from None
+        return lambda: decode_result(self._wait(future))
 
-    def _result(self, future: Future[bytes]) -> bytes:
+    def _wait(self, future: Future[bytes]) -> bytes:
         try:
             return future.result()
         except BrokenExecutor as error:
-            raise _pool_failed(error) from None
+            raise _pool_error(error) from None
 
 
 class DaskCluster:
-    """Checker of segments on a running Dask cluster. Use as a context manager.
+    """Verifies segments on a running Dask cluster. Use as a context manager.
 
-    Its workers need this exact release, and are trusted like this machine.
+    The workers must run exactly this release, and are trusted as much as this machine.
     """
 
     def __init__(self, address: str) -> None:
-        """Connect to the scheduler. address: `tcp://host:port`. Raises WorkersUnavailable."""
+        """Connect to the scheduler at `tcp://host:port`.
+
+        Raises:
+            WorkersUnavailable: Dask is not installed, or the cluster is unreachable or has no
+                worker.
+        """
         try:
             import distributed
         except ImportError:
             raise WorkersUnavailable(
-                "Dask is not installed here", "Install concordat-ledger[dask], or leave --dask out."
+                "Dask is not installed", "Install concordat-ledger[dask], or omit --dask."
             ) from None
         if not re.fullmatch(r"(tcp|tls)://\S+:[0-9]{1,5}", address):
             raise WorkersUnavailable(
-                f"{address} is no scheduler's address", "Write tcp://HOST:PORT."
+                f"{address} is not a valid scheduler address", "Use the format tcp://HOST:PORT."
             )
         self._address = address
         logging.getLogger("distributed.client").setLevel(logging.CRITICAL)
-        self._lost: tuple[type[BaseException], ...] = (
+        self._cluster_errors: tuple[type[BaseException], ...] = (
             *(OSError, CancelledError, ImportError, AttributeError),
             distributed.scheduler.KilledWorker,
         )
@@ -176,7 +185,7 @@ class DaskCluster:
             self._client: Any = client(address, timeout=CLUSTER_TIMEOUT_S, set_as_default=False)
         except (OSError, TimeoutError, ValueError) as error:
             raise WorkersUnavailable(
-                f"no Dask scheduler answers at {address}: {error}", _CLUSTER_REMEDY
+                f"no Dask scheduler responds at {address}: {error}", _CLUSTER_REMEDY
             ) from None
         try:
             self._client.wait_for_workers(1, timeout=CLUSTER_TIMEOUT_S)
@@ -193,24 +202,24 @@ class DaskCluster:
     def __exit__(self, *_: object) -> None:
         self._client.close()
 
-    def __call__(self, segment: Segment) -> Callable[[], JudgedSegment]:
-        """Start the check of a segment."""
+    def __call__(self, segment: Segment) -> Callable[[], SegmentResult]:
+        """Start verifying a segment, and return a function that waits for the result."""
         future = _submit(self._executor, segment)
-        return lambda: parse_judged(self._result(future))
+        return lambda: decode_result(self._wait(future))
 
-    def _result(self, future: Future[bytes]) -> bytes:
+    def _wait(self, future: Future[bytes]) -> bytes:
         """Wait for a worker's result. Raises WorkersUnavailable if no worker is left."""
         try:
             while True:
                 try:
-                    return future.result(timeout=CLUSTER_PAUSE_S)
+                    return future.result(timeout=CLUSTER_POLL_INTERVAL_S)
                 except TimeoutError:
                     if not self._client.nthreads():
                         raise WorkersUnavailable(
-                            f"no worker of the Dask cluster at {self._address} is left",
+                            f"the Dask cluster at {self._address} has no workers left",
                             _CLUSTER_REMEDY,
                         ) from None
-        except self._lost as error:
+        except self._cluster_errors as error:
             raise WorkersUnavailable(
                 f"the Dask cluster at {self._address} failed: {error or type(error).__name__}",
                 _CLUSTER_REMEDY,

@@ -16,18 +16,18 @@ import click
 
 from audit.export import Unexportable, exported
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.completeness import listed_proofs
+from audit.proofs.completeness import build_completeness_proofs
 from audit.reports.queries import ALWAYS, QUESTIONS, AnswerTable, Database, NamedQuery, QueryError
 from audit.reports.tables import SCHEMA, Tables, make_tables
 from audit.sources.replayed import ReplayedSource
-from audit.sources.spill_store import ScratchFolder
+from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify.verifier import LedgerSource
 from cli.audit.open_ledger import opened
 from cli.audit.prove import GenesisOption, read_genesis, write_new
 from cli.audit.verify import newest_certified
 from cli.client import target_options
 from cli.output import Failure, MomentType, console, emit_json, errors, explain_counts, table
-from contracts.refusals import moment
+from contracts.refusals import format_time
 from ledger.genesis import GenesisFile
 
 FORMS = ("table", "json", "csv", "parquet")
@@ -75,7 +75,7 @@ REEXECUTED = "every leaf up to this height was executed again; signatures were n
 def read_tables(target: str, genesis_path: Path, token: str | None) -> Tables:
     """Read a ledger into tables, without rows for single exchanges. Raises Failure."""
     genesis = read_genesis(genesis_path)
-    with opened(target, token, genesis) as source, ScratchFolder() as scratch:
+    with opened(target, token, genesis) as source, LevelDbScratchStore() as scratch:
         return make_tables(source, genesis, exchanges=False, scratch=scratch)
 
 
@@ -85,7 +85,7 @@ def _opened(source: LedgerSource, genesis: GenesisFile, **options: Any) -> Itera
     with (
         tempfile.TemporaryDirectory(prefix="concordat-audit-") as folder,
         Database(path=Path(folder) / "tables.duckdb", limits=LIMITS) as database,
-        ScratchFolder() as scratch,
+        LevelDbScratchStore() as scratch,
         _interruptible(database),
     ):
         tables = make_tables(source, genesis, scratch=scratch, keep=database.add, **options)
@@ -253,14 +253,14 @@ def _prove(
     folder: Path,
 ) -> int:
     """Write the proofs of a listed question's answer. Returns their number. Raises Failure."""
-    ready = source if source.whole else ReplayedSource(genesis, source)
+    ready = source if source.is_full_store else ReplayedSource(genesis, source)
 
     def told(query: str, given: Mapping[str, str | int]) -> list[tuple[Any, ...]]:
         return found.database.ask(query, given).rows
 
     try:
         prover = Prover(genesis, ready)
-        files = dict(listed_proofs(question, prover, genesis, told, parameters))
+        files = dict(build_completeness_proofs(question, prover, genesis, told, parameters))
     except Unprovable as error:
         raise Failure(str(error), error.remedy) from None
     folder.mkdir(parents=True)
@@ -428,7 +428,7 @@ def show_answer(
         return
     words = (
         f"{len(answer.rows)} rows; ledger {of['ledger_id']}, height {tables.height}, "
-        f"{moment(tables.time_ms)}, {tables.tree_size} leaves, root {of['root']}\n{complete}"
+        f"{format_time(tables.time_ms)}, {tables.tree_size} leaves, root {of['root']}\n{complete}"
     )
     if form == "csv":
         writer = csv.writer(sys.stdout)
@@ -469,7 +469,7 @@ def _for_spreadsheets(value: Any) -> Any:
 def _for_people(column: str, value: Any) -> Any:
     """Format times in UTC, and shorten ids. Programs get both whole, in JSON, CSV or Parquet."""
     if column.endswith("_ms") and isinstance(value, int):
-        return moment(value).removesuffix(" UTC")
+        return format_time(value).removesuffix(" UTC")
     if isinstance(value, str) and re.fullmatch(r"[0-9a-f]{64}", value):
         return f"{value[:16]}…"
     return value

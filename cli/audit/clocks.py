@@ -4,13 +4,13 @@ from pathlib import Path
 
 import click
 
-from audit.evidence.admissions import signatories_in
+from audit.evidence.admissions import collect_signatories
 from audit.reports.clock_skew import APART_MS, ClockSample, readings
 from cli.audit.prove import GenesisOption, read_genesis
 from cli.audit.verify import certified
 from cli.client import target_options
 from cli.output import JsonOption, console, emit_json, table
-from contracts.refusals import moment
+from contracts.refusals import format_time
 
 
 @click.command()
@@ -39,7 +39,7 @@ def clocks(target: str, genesis_path: Path, seconds: int, token: str | None, as_
     """
     genesis = read_genesis(genesis_path)
     with certified(target, token, genesis) as source:
-        found = list(readings(source, signatories_in(genesis, [source])))
+        found = list(readings(source, collect_signatories(genesis, [source])))
     apart = [each for each in found if abs(each.apart_ms) > 1_000 * seconds]
     if as_json:
         emit_json([_as_json(each, far=each in apart) for each in found])
@@ -56,8 +56,8 @@ def _show(found: list[ClockSample], apart: list[ClockSample]) -> None:
         [
             (
                 each.height,
-                moment(each.block_ms),
-                moment(1_000 * each.median_s),
+                format_time(each.block_ms),
+                format_time(1_000 * each.median_s),
                 f"{each.apart_ms / 1_000:+.1f}" + (" FAR" if each in apart else ""),
                 each.signers,
                 f"{each.furthest[0]} {each.furthest[1]:+d}",

@@ -1,4 +1,6 @@
-"""`concordat audit compare` and `blame`: compare two ledgers, and find nodes that signed both."""
+"""`concordat audit compare` and `find_equivocations`: compare two ledgers, and find nodes that
+signed both.
+"""
 
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
@@ -8,24 +10,31 @@ from typing import Any
 
 import click
 
-from audit.evidence.admissions import signatories_in
-from audit.evidence.equivocation import blame
-from audit.evidence.forks import Comparison, Readable, Relation, compare, ledger_of, place
-from audit.evidence.format import check_evidence, evidence_file
+from audit.evidence.admissions import collect_signatories
+from audit.evidence.equivocation import find_equivocations
+from audit.evidence.forks import (
+    Comparison,
+    KeyValueReader,
+    Relation,
+    compare_checkpoint,
+    compare_ledgers,
+    read_ledger_id,
+)
+from audit.evidence.format import build_evidence_file, check_evidence
 from audit.evidence.statements import (
     CheckpointSignature,
     ProposalSignature,
     Statements,
-    parse_shown_proposal,
+    parse_served_proposal,
 )
 from audit.sources.live import LiveSource
-from audit.sources.open import OldCheckpoint, check_ledger, is_live, open_ledger, read_checkpoint
-from audit.verify.verifier import Unreadable
+from audit.sources.open import CheckpointFile, check_ledger, is_live, open_ledger, read_checkpoint
+from audit.verify.verifier import SourceUnreadable
 from cli.audit.open_ledger import unreadable
 from cli.audit.prove import GenesisOption, read_genesis, show_convicted, write_new
 from cli.client import target_options
 from cli.output import Failure, JsonOption, console, emit_json
-from ledger.checkpoints import contradict
+from ledger.checkpoints import are_conflicting
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.signatures import self_test
@@ -103,14 +112,14 @@ def _sides(
     other_tokens: Sequence[str],
     stack: ExitStack,
     genesis: GenesisFile | None = None,
-) -> list[Readable | OldCheckpoint]:
+) -> list[KeyValueReader | CheckpointFile]:
     """Open everything that was named. With a genesis, refuse other ledgers, and read nodes' signed
     statements too.
 
     Running nodes take the tokens in order. The last token serves all that are left.
     """
     tokens = [token, *other_tokens]
-    sides: list[Readable | OldCheckpoint] = []
+    sides: list[KeyValueReader | CheckpointFile] = []
     for target in targets:
         used = (tokens.pop(0) if len(tokens) > 1 else tokens[0]) if is_live(target) else None
         try:
@@ -121,34 +130,34 @@ def _sides(
                 sides.append(read_checkpoint(Path(target)))
             if genesis is not None:
                 check_ledger(target, _ledger_id(sides[-1]), genesis)
-        except Unreadable as error:
+        except SourceUnreadable as error:
             raise unreadable(error, target) from None
     return sides
 
 
-def _ledger_id(side: Readable | OldCheckpoint) -> bytes | None:
-    return side.checkpoint.ledger_id if isinstance(side, OldCheckpoint) else ledger_of(side)
+def _ledger_id(side: KeyValueReader | CheckpointFile) -> bytes | None:
+    return side.checkpoint.ledger_id if isinstance(side, CheckpointFile) else read_ledger_id(side)
 
 
-def _compared(sides: list[Readable | OldCheckpoint]) -> dict[str, Any]:
+def _compared(sides: list[KeyValueReader | CheckpointFile]) -> dict[str, Any]:
     one, other = sides
-    if isinstance(one, OldCheckpoint) and isinstance(other, OldCheckpoint):
+    if isinstance(one, CheckpointFile) and isinstance(other, CheckpointFile):
         return {"relation": _two_checkpoints(one, other)}
-    if isinstance(one, OldCheckpoint):
-        assert not isinstance(other, OldCheckpoint)
-        return {"relation": place(one.checkpoint, other), "checkpoint": _shown(one)}
-    if isinstance(other, OldCheckpoint):
-        return {"relation": place(other.checkpoint, one), "checkpoint": _shown(other)}
-    return _facts(compare(one, other))
+    if isinstance(one, CheckpointFile):
+        assert not isinstance(other, CheckpointFile)
+        return {"relation": compare_checkpoint(one.checkpoint, other), "checkpoint": _shown(one)}
+    if isinstance(other, CheckpointFile):
+        return {"relation": compare_checkpoint(other.checkpoint, one), "checkpoint": _shown(other)}
+    return _facts(compare_ledgers(one, other))
 
 
-def _two_checkpoints(one: OldCheckpoint, other: OldCheckpoint) -> Relation:
+def _two_checkpoints(one: CheckpointFile, other: CheckpointFile) -> Relation:
     if one.checkpoint == other.checkpoint:
         return "same"
-    return "fork" if contradict(one.checkpoint, other.checkpoint) else "unknown"
+    return "fork" if are_conflicting(one.checkpoint, other.checkpoint) else "unknown"
 
 
-def _shown(old: OldCheckpoint) -> str:
+def _shown(old: CheckpointFile) -> str:
     entry = old.checkpoint
     return f"height {entry.height}, {entry.tree_size} leaves, root {entry.root.hex()}"
 
@@ -162,17 +171,17 @@ def _facts(found: Comparison) -> dict[str, Any]:
         "common_root": found.common.root.hex(),
         "differs_at_leaf": found.leaf_index,
         "shorter": None if found.shorter is None else names[found.shorter],
-        **{f"{name}_height": end.height for name, end in zip(names, found.ends, strict=True)},
-        **{f"{name}_root": end.root.hex() for name, end in zip(names, found.ends, strict=True)},
+        **{f"{name}_height": end.height for name, end in zip(names, found.heads, strict=True)},
+        **{f"{name}_root": end.root.hex() for name, end in zip(names, found.heads, strict=True)},
     }
 
 
-def _signed(sides: Sequence[Readable | OldCheckpoint], ledger_id: bytes) -> Statements:
+def _signed(sides: Sequence[KeyValueReader | CheckpointFile], ledger_id: bytes) -> Statements:
     """Collect signatures on a ledger's old checkpoints, and proposals that running nodes show."""
     checkpoints: list[CheckpointSignature] = []
     proposals: list[ProposalSignature] = []
     for side in sides:
-        if isinstance(side, OldCheckpoint):
+        if isinstance(side, CheckpointFile):
             if side.checkpoint.ledger_id == ledger_id:
                 checkpoints += [
                     CheckpointSignature(side.checkpoint, each) for each in side.cosignatures
@@ -180,7 +189,7 @@ def _signed(sides: Sequence[Readable | OldCheckpoint], ledger_id: bytes) -> Stat
         elif isinstance(side, LiveSource):
             for data in side.proposals:
                 with suppress(Malformed):
-                    proposals.append(parse_shown_proposal(data, ledger_id))
+                    proposals.append(parse_served_proposal(data, ledger_id))
     return Statements(tuple(checkpoints), tuple(proposals))
 
 
@@ -228,14 +237,14 @@ def blame_command(
         raise Failure(f"{output} is there already", "Choose another name; nothing is overwritten.")
     with ExitStack() as stack:
         sides = _sides(targets, token, other_tokens, stack, genesis)
-        stores = [side for side in sides if not isinstance(side, OldCheckpoint)]
+        stores = [side for side in sides if not isinstance(side, CheckpointFile)]
         evidence = []
         for file in genesis.lineage:
-            signatories = signatories_in(file, stores)
+            signatories = collect_signatories(file, stores)
             more = _signed(sides, file.ledger_id)
-            found = blame(signatories, file.ledger_id, stores, more=more)
+            found = find_equivocations(signatories, file.ledger_id, stores, extra=more)
             if found:
-                evidence.append(evidence_file(found, file, signatories))
+                evidence.append(build_evidence_file(found, file, signatories))
     if not evidence:
         if as_json:
             emit_json({"departments": [], "vouched": [], "accused": []})

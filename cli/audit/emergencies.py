@@ -11,7 +11,7 @@ from cli.audit.verify import certified
 from cli.client import target_options
 from cli.output import JsonOption, console, emit_json, one_line
 from contracts.grants import Grant, GrantEvent
-from contracts.refusals import moment
+from contracts.refusals import format_time
 
 
 @click.command("emergencies")
@@ -39,7 +39,7 @@ def emergencies_command(target: str, genesis_path: Path, token: str | None, as_j
 
 def _show(found: Emergencies) -> None:
     count = len(found.grants)
-    console.print(f"{count} emergencies as of height {found.height}, {moment(found.time_ms)}")
+    console.print(f"{count} emergencies as of height {found.height}, {format_time(found.time_ms)}")
     for value in found.grants:
         facts = {
             name: one_line(fact) if isinstance(fact, str) else fact
@@ -72,7 +72,7 @@ def _as_json(found: Emergencies, value: Grant) -> dict[str, Any]:
         "confirmed_by": None if emergency.confirmed is None else _who(emergency.confirmed),
         "review_due_ms": emergency.review_due_ms or None,
         "findings": None if review is None else review.findings,
-        "reviewed_by": None if review is None else _who(review.act),
+        "reviewed_by": None if review is None else _who(review.event),
         "exchanges": value.exchanges,
         "rows": value.rows,
         "height": value.requested.height,

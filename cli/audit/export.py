@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from audit.evidence.forks import check_older_blocks, full_path, roots_at
+from audit.evidence.forks import build_consistency_path, check_backfill_complete, compute_roots
 from audit.export import Unexportable, exported
 from cli.audit.open_ledger import opened
 from cli.audit.prove import GenesisOption, read_genesis
@@ -87,12 +87,14 @@ def consistency(
     if old_size > new_size:
         raise click.UsageError("OLD_SIZE is at most NEW_SIZE")
     with opened(target, token) as source:
-        check_older_blocks(source)
-        roots = roots_at(source, [old_size, new_size])
+        check_backfill_complete(source)
+        roots = compute_roots(source, [old_size, new_size])
         if new_size not in roots:
             raise Failure(f"the ledger has fewer than {new_size} leaves", "Give a smaller size.")
         path = (
-            full_path(source, old_size=old_size, new_size=new_size) if old_size < new_size else ()
+            build_consistency_path(source, old_size=old_size, new_size=new_size)
+            if old_size < new_size
+            else ()
         )
     if path and old_size & (old_size - 1) == 0:
         path = path[1:]

@@ -19,7 +19,7 @@ from cli.audit.ask import FormOption, read_tables, show_answer, stated
 from cli.audit.prove import GenesisOption, write_new
 from cli.client import target_options
 from cli.output import Failure, console
-from contracts.refusals import moment
+from contracts.refusals import format_time
 
 
 @click.group()
@@ -183,8 +183,8 @@ def providers(target: str, genesis_path: Path, form: str, token: str | None) -> 
 def onward(target: str, genesis_path: Path, form: str, token: str | None) -> None:
     """List data that may no longer be shared on, and data that may be shared on undeclared.
 
-    TARGET as for `audit graph draw`. `origin-ended`: no exchange is allowed any more. `undeclared`:
-    a dataset with fields that its publisher had received before, a reason to ask.
+    TARGET as for `audit graph draw`. `origin-grant-invalid`: no exchange is allowed any more.
+    `undeclared`: a dataset with fields that its publisher had received before, a reason to ask.
     """
     tables = read_tables(target, genesis_path, token)
     found = Sharing(tables).onward()
@@ -204,5 +204,5 @@ def _plain(value: Any) -> Any:
 def _of(tables: Tables) -> str:
     return (
         f"ledger {tables.ledger_id.hex()[:16]}…, height {tables.height}, "
-        f"{moment(tables.time_ms)}, root {tables.root.hex()[:16]}…"
+        f"{format_time(tables.time_ms)}, root {tables.root.hex()[:16]}…"
     )

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from audit.sources.open import open_ledger
-from audit.verify.verifier import LedgerSource, Unreachable, Unreadable
+from audit.verify.verifier import LedgerSource, NodeUnreachable, SourceUnreadable
 from cli.output import Failure
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
@@ -18,7 +18,7 @@ def opened(
 ) -> Iterator[LedgerSource]:
     """Open a data directory, an export or a running node, and close it afterwards.
 
-    genesis: refuse every other ledger. Raises Failure or Unreadable.
+    genesis: refuse every other ledger. Raises Failure or SourceUnreadable.
     """
     try:
         with open_ledger(target, token, genesis=genesis) as source:
@@ -29,7 +29,7 @@ def opened(
         ) from None
 
 
-def unreadable(error: Unreadable, target: str | None = None) -> Failure:
+def unreadable(error: SourceUnreadable, target: str | None = None) -> Failure:
     """Make the error for an unreadable target. target: its name, if several were given."""
     text = str(error) if target is None or str(error).startswith(target) else f"{target}: {error}"
-    return Failure(text, error.remedy, exit_code=3 if isinstance(error, Unreachable) else 1)
+    return Failure(text, error.remedy, exit_code=3 if isinstance(error, NodeUnreachable) else 1)

@@ -8,19 +8,19 @@ from typing import Any
 
 import click
 
-from audit.evidence.forks import Readable
-from audit.evidence.format import EVIDENCE_START, Convicted, check_evidence
+from audit.evidence.forks import KeyValueReader
+from audit.evidence.format import EVIDENCE_PREFIX, VerifiedEvidence, check_evidence
 from audit.id_prefix import SHORT_MIN, ids_of
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.check import Proved, check_proof, check_tlog_proof
-from audit.proofs.format import PROOF_BYTES_MAX, ProofRefused
-from audit.proofs.trust import Trust
+from audit.proofs.check import VerifiedProof, check_proof, check_tlog_proof
+from audit.proofs.format import PROOF_BYTES_MAX, InvalidProof
+from audit.proofs.trust import TrustRoot
 from audit.sources.open import open_ledger
 from audit.sources.paths import ExistingFile
 from audit.sources.replayed import ReplayedSource
 from cli.client import names_of, short_name, target_options
 from cli.output import ROUNDING, Failure, JsonOption, console, emit_json
-from contracts.refusals import moment
+from contracts.refusals import format_time
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, parse_genesis_file
 from ledger.signatures import self_test
@@ -113,7 +113,7 @@ def prove(
     genesis = read_genesis(genesis_path)
     try:
         with open_ledger(target, token, genesis=genesis) as source:
-            ready = source if source.whole else ReplayedSource(genesis, source)
+            ready = source if source.is_full_store else ReplayedSource(genesis, source)
             prover = Prover(genesis, ready)
             make = getattr(prover, kind if form == "json" else "tlog_proof")
             data = make(*_values(ready, shape, arguments))
@@ -131,7 +131,9 @@ prove.help = inspect.cleandoc(prove.help or "").format(
 )
 
 
-def _values(source: Readable, shape: Sequence[str], texts: Sequence[str]) -> Iterator[str | bytes]:
+def _values(
+    source: KeyValueReader, shape: Sequence[str], texts: Sequence[str]
+) -> Iterator[str | bytes]:
     """Parse the arguments of a kind of proof, by their names in `KINDS`. Raises Failure."""
     for name, text in zip(shape, texts, strict=True):
         if name == "EXCHANGE_ID" and len(text) < 64:
@@ -144,7 +146,7 @@ def _values(source: Readable, shape: Sequence[str], texts: Sequence[str]) -> Ite
             yield short_name(text)
 
 
-def _id(source: Readable, text: str, *, what: str) -> bytes:
+def _id(source: KeyValueReader, text: str, *, what: str) -> bytes:
     """Complete an id from its beginning. Raises Failure unless exactly one thing has it.
 
     A whole id is not searched for.
@@ -182,14 +184,14 @@ def check(file: Path, genesis_path: Path, voters_path: Path | None, as_json: boo
             data = opened.read(PROOF_BYTES_MAX + 1)
         voters = None if voters_path is None else voters_path.read_bytes()
         shown = check_file(data, genesis, voters)
-    except ProofRefused as error:
+    except InvalidProof as error:
         if not as_json:
             raise Failure(f"{file} proves nothing: {error}", error.remedy) from None
         emit_json({"file": str(file), "proved": False, "why": str(error), "remedy": error.remedy})
         raise SystemExit(1) from None
     if as_json:
         emit_json(_as_json(file, shown))
-    elif isinstance(shown, Convicted):
+    elif isinstance(shown, VerifiedEvidence):
         show_convicted(shown)
     else:
         _show(file, shown)
@@ -197,15 +199,15 @@ def check(file: Path, genesis_path: Path, voters_path: Path | None, as_json: boo
 
 def check_file(
     data: bytes, genesis: GenesisFile, voters: bytes | None = None
-) -> Proved | Convicted:
-    """Return what a proof or evidence file proves. Raises ProofRefused."""
+) -> VerifiedProof | VerifiedEvidence:
+    """Return what a proof or evidence file proves. Raises InvalidProof."""
     if data.startswith(FIRST_LINE.encode()):
-        return check_tlog_proof(data, Trust(genesis, voters))
-    if data.startswith(EVIDENCE_START):
+        return check_tlog_proof(data, TrustRoot(genesis, voters))
+    if data.startswith(EVIDENCE_PREFIX):
         return check_evidence(data, genesis)
     for start, what, remedy in _NO_PROOFS:
         if data.startswith(start):
-            raise ProofRefused("file", f"it is {what} and no proof", remedy=remedy)
+            raise InvalidProof("file", f"it is {what} and no proof", remedy=remedy)
     return check_proof(data, genesis, voters)
 
 
@@ -224,18 +226,18 @@ _NO_PROOFS = (
 """Files that come with proofs and are mistaken for them: first bytes, name and advice."""
 
 
-def show_convicted(convicted: Convicted) -> None:
+def show_convicted(convicted: VerifiedEvidence) -> None:
     """Show the departments that an evidence file accuses."""
     console.print(f"ledger      {convicted.ledger_id.hex()}", markup=False)
     console.print(f"fingerprint {convicted.fingerprint}  (compare it by telephone)", markup=False)
     console.print(f"\nnamed: {', '.join(convicted.departments) or 'nobody'}", markup=False)
-    if convicted.vouched:
-        words = f"named by the word of founders: {', '.join(convicted.vouched)}"
+    if convicted.vouched_departments:
+        words = f"named by the word of founders: {', '.join(convicted.vouched_departments)}"
         console.print(words, markup=False)
     for entry in convicted.accused:
         voter = "a voter" if entry.voter else "no voter"
         console.print(f"\n{entry.department}, {voter}:", markup=False)
-        for sentence in entry.words:
+        for sentence in entry.sentences:
             console.print(f"  {sentence}", markup=False)
 
 
@@ -262,38 +264,38 @@ def read_genesis(path: Path) -> GenesisFile:
         raise Failure(f"{path}: {error}", error.remedy) from None
 
 
-def _show(file: Path, proved: Proved) -> None:
+def _show(file: Path, proved: VerifiedProof) -> None:
     checkpoint = proved.checkpoint
     count = f"{len(proved.signers)} of {proved.voters} voters"
     lines = (
         f"ledger      {proved.ledger_id.hex()}",
         f"fingerprint {proved.fingerprint}  (compare it by telephone)",
-        f"as of       height {checkpoint.height}, {moment(proved.time_ms)}",
+        f"as of       height {checkpoint.height}, {format_time(proved.time_ms)}",
         f"checkpoint  {checkpoint.tree_size} leaves, root {checkpoint.root.hex()}",
         f"signed by   {', '.join(proved.signers)} ({count})",
         "",
         f"{file} proves:",
-        *(f"  {sentence}" for sentence in proved.words),
+        *(f"  {sentence}" for sentence in proved.sentences),
         *_notes(proved),
     )
     for line in lines:
         console.print(line, markup=False)
 
 
-def _notes(proved: Proved) -> list[str]:
+def _notes(proved: VerifiedProof) -> list[str]:
     """Return the sentences that a reader needs to understand the amounts in a proof."""
-    has_amounts = any(re.search(r"\d rows[,.]", sentence) for sentence in proved.words)
+    has_amounts = any(re.search(r"\d rows[,.]", sentence) for sentence in proved.sentences)
     return [f"Rows, bytes and persons are upper bounds. {ROUNDING}"] if has_amounts else []
 
 
-def _as_json(file: Path, proved: Proved | Convicted) -> dict[str, Any]:
+def _as_json(file: Path, proved: VerifiedProof | VerifiedEvidence) -> dict[str, Any]:
     of = {
         "file": str(file),
         "proved": True,
         "ledger_id": proved.ledger_id.hex(),
         "fingerprint": proved.fingerprint,
     }
-    if isinstance(proved, Convicted):
+    if isinstance(proved, VerifiedEvidence):
         return {**of, "kind": "evidence", **proved.facts()}
     checkpoint = proved.checkpoint
     return {
@@ -305,7 +307,7 @@ def _as_json(file: Path, proved: Proved | Convicted) -> dict[str, Any]:
         "signed_by": list(proved.signers),
         "voters": proved.voters,
         "kind": proved.kind,
-        "statement": list(proved.words),
+        "statement": list(proved.sentences),
         "notes": _notes(proved),
         "facts": proved.facts,
     }

@@ -10,7 +10,7 @@ from cli.audit.prove import GenesisOption, read_genesis
 from cli.audit.verify import certified
 from cli.client import target_options
 from cli.output import JsonOption, console, emit_json
-from contracts.refusals import moment
+from contracts.refusals import format_time
 
 
 @click.command()
@@ -55,7 +55,7 @@ def gaps(
 
 def _show(found: Reconciliation) -> None:
     console.print(
-        f"as of height {found.height}, {moment(found.time_ms)}: {found.receipts} receipts, "
+        f"as of height {found.height}, {format_time(found.time_ms)}: {found.receipts} receipts, "
         f"{found.acknowledgements} acknowledgements, {found.voids} voids, {found.open} open",
         markup=False,
     )

@@ -14,7 +14,7 @@ from cli.audit.prove import GenesisOption, read_genesis
 from cli.audit.verify import certified
 from cli.client import ReasonOption, connect, node_options, target_options
 from cli.output import Failure, JsonOption, console, emit_json, table
-from contracts.refusals import moment
+from contracts.refusals import format_time
 from ledger.errors import Malformed
 
 
@@ -153,7 +153,7 @@ def _show(found: Recount) -> None:
             for each in found.grants
         ],
     )
-    console.print(f"as of height {found.height}, {moment(found.time_ms)}", markup=False)
+    console.print(f"as of height {found.height}, {format_time(found.time_ms)}", markup=False)
     for count, what in (
         (found.aside, "openings of other exchanges, or shown before, were passed over"),
         (found.unheld, "records cannot be compared: their items are not held here"),

@@ -9,15 +9,19 @@ from typing import Any
 import click
 from rich.progress import Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
-from audit.evidence.forks import Readable, UpTo
+from audit.evidence.forks import KeyValueReader, TruncatedLedger
 from audit.sources.open import open_ledger
-from audit.sources.spill_store import ScratchFolder
-from audit.verify.resume import ProgressRefused, leaves_done
-from audit.verify.spill import Scratch
-from audit.verify.successor_ledger import certified_later, ledger_in
-from audit.verify.trusted_checkpoint import MemoryDamaged, TrustedCheckpointStore, default_folder
+from audit.sources.spill_store import LevelDbScratchStore
+from audit.verify.resume import ProgressRefused, count_verified_leaves
+from audit.verify.spill import ScratchStore
+from audit.verify.successor_ledger import find_orphaned_records, identify_ledger
+from audit.verify.trusted_checkpoint import (
+    CheckpointStoreCorrupt,
+    TrustedCheckpointStore,
+    default_directory,
+)
 from audit.verify.verifier import STEPS, LedgerSource, Level, Report, Verifier
-from audit.verify.workers import Cores, DaskCluster
+from audit.verify.workers import DaskCluster, LocalWorkerPool
 from cli.audit.open_ledger import opened
 from cli.audit.prove import GenesisOption, read_genesis
 from cli.client import target_options
@@ -45,7 +49,7 @@ LEVELS = ("structure", "signatures", "full")
     type=click.Path(path_type=Path, file_okay=False),
     default=None,
     help="Folder of remembered checkpoints; default: the user's state folder. "
-    "[env: CONCORDAT_AUDIT_MEMORY]",
+    "[env: CONCORDAT_AUDIT_STATE_DIR]",
 )
 @click.option("--forget", is_flag=True, help="Neither use nor keep the remembered checkpoint.")
 @click.option(
@@ -90,28 +94,28 @@ def verify(
     if resume is not None and level != "full":
         raise Failure("only a full verification can be resumed", "Leave --level or --resume out.")
     genesis = read_genesis(genesis_path)
-    kept = TrustedCheckpointStore(memory or default_folder())
+    kept = TrustedCheckpointStore(memory or default_directory())
     try:
-        secret = None if resume is None else kept.secret()
-        with ScratchFolder(resume) as scratch:
-            first = 0 if secret is None else max(0, leaves_done(scratch, secret) - 1)
+        secret = None if resume is None else kept.get_secret()
+        with LevelDbScratchStore(resume) as scratch:
+            first = 0 if secret is None else max(0, count_verified_leaves(scratch, secret) - 1)
             with open_ledger(target, token, first=first) as source:
-                present = ledger_in(source, genesis)
+                present = identify_ledger(source, genesis)
                 report = _run(
                     present,
                     source,
-                    None if forget else kept.newest(genesis),
+                    None if forget else kept.load_newest(genesis),
                     level=level,
                     dask=dask,
                     scratch=scratch,
                     secret=secret,
                     quiet=as_json,
                 )
-                later = certified_later(source, genesis, report.certified)
-    except (MemoryDamaged, ProgressRefused) as error:
+                later = find_orphaned_records(source, genesis, report.certified)
+    except (CheckpointStoreCorrupt, ProgressRefused) as error:
         raise Failure(str(error), error.remedy) from None
-    if report.holds and report.certified is not None and level == "full" and not forget:
-        kept.remember(report.certified)
+    if report.is_valid and report.certified is not None and level == "full" and not forget:
+        kept.save(report.certified)
     if as_json:
         emit_json(_as_json(target, report) | {"certified_later": [asdict(each) for each in later]})
     else:
@@ -127,19 +131,19 @@ def verify(
                 f"  block {each.height}  {each.department}  {each.kind}  {each.record_id}",
                 markup=False,
             )
-    if not report.holds:
+    if not report.is_valid:
         raise SystemExit(1)
 
 
 @contextmanager
-def certified(target: str, token: str | None, genesis: GenesisFile) -> Iterator[Readable]:
+def certified(target: str, token: str | None, genesis: GenesisFile) -> Iterator[KeyValueReader]:
     """Open a ledger, verify it in full, and provide it up to its newest certificate.
 
     For commands that accuse somebody: a node can invent all blocks after that. Raises Failure.
     """
     with opened(target, token, genesis) as source:
-        present = ledger_in(source, genesis)
-        yield UpTo(source, newest_certified(genesis, source, target, present))
+        present = identify_ledger(source, genesis)
+        yield TruncatedLedger(source, newest_certified(genesis, source, target, present))
 
 
 def newest_certified(
@@ -154,14 +158,14 @@ def newest_certified(
     present, seen = present or genesis, None
     if present is not genesis:
         try:
-            seen = TrustedCheckpointStore(default_folder()).newest(genesis)
-        except MemoryDamaged as error:
+            seen = TrustedCheckpointStore(default_directory()).load_newest(genesis)
+        except CheckpointStoreCorrupt as error:
             raise Failure(str(error), error.remedy) from None
     if seen is not None and seen.ledger_id in {each.ledger_id for each in present.lineage}:
         seen = None
-    with ScratchFolder() as scratch:
+    with LevelDbScratchStore() as scratch:
         report = _run(present, source, seen, level="full", scratch=scratch, quiet=True)
-    if not report.holds or report.certified is None:
+    if not report.is_valid or report.certified is None:
         raise Failure(
             f"{target} does not hold, or nothing is certified: an answer would prove nothing",
             "Run `concordat audit verify` on it; it names what is wrong.",
@@ -176,12 +180,12 @@ def _run(
     *,
     level: Level,
     dask: str | None = None,
-    scratch: Scratch,
+    scratch: ScratchStore,
     secret: bytes | None = None,
     quiet: bool,
 ) -> Report:
     with (
-        Cores() if dask is None else DaskCluster(dask) as judge,
+        LocalWorkerPool() if dask is None else DaskCluster(dask) as judge,
         Progress(
             SpinnerColumn(),
             TextColumn("{task.description}"),
@@ -199,9 +203,9 @@ def _run(
         return Verifier(
             genesis,
             source,
-            judge=judge,
+            submit=judge,
             level=level,
-            remembered=remembered,
+            trusted_checkpoint=remembered,
             scratch=scratch,
             secret=secret,
             progress=advance,
@@ -217,20 +221,20 @@ def _show(target: str, report: Report, level: Level) -> None:
             markup=False,
         )
     missing = "not in this source: a data directory has it"
-    if not report.holds:
+    if not report.is_valid:
         missing = "not reached"
     elif level != "full":
         missing = "not checked at this level"
     for number, name in enumerate(STEPS, start=1):
         words = report.steps.get(name)
-        state = "ok  " if words is not None and report.holds else "    "
+        state = "ok  " if words is not None and report.is_valid else "    "
         console.print(f"{number}  {name:13} {state}{words or missing}", markup=False)
     for finding in report.findings:
         explained = finding.explanation
-        console.print(f"\nFOUND {finding.code} at {finding.place}", markup=False)
+        console.print(f"\nFOUND {finding.code} at {finding.location}", markup=False)
         console.print(f"  {finding.detail}\n  {explained.meaning}", markup=False)
         console.print(f"  what to do: {explained.remedy}", markup=False)
-    if report.holds and report.certified is not None:
+    if report.is_valid and report.certified is not None:
         since = f" from block {report.resumed_height + 1} on" if report.resumed_height else ""
         console.print(
             f"\nholds{since}: height {report.height}, {report.records} records, certified to "
@@ -240,7 +244,7 @@ def _show(target: str, report: Report, level: Level) -> None:
     else:
         count = len(report.findings)
         words = f"{count} finding{'s' * (count != 1)}: {target} does not hold"
-        if [each.code for each in report.findings] == ["other-ledger"]:
+        if [each.code for each in report.findings] == ["ledger-mismatch"]:
             words = f"nothing was verified: {target} needs the genesis of its own ledger"
         console.print(f"\n{words}", markup=False)
 
@@ -249,7 +253,7 @@ def _as_json(target: str, report: Report) -> dict[str, Any]:
     certified = report.certified
     return {
         "target": target,
-        "holds": report.holds,
+        "holds": report.is_valid,
         "ledger_id": report.ledger_id.hex(),
         "fingerprint": report.fingerprint,
         "height": report.height,
@@ -264,7 +268,7 @@ def _as_json(target: str, report: Report) -> dict[str, Any]:
         "findings": [
             {
                 "code": finding.code,
-                "place": finding.place,
+                "location": finding.location,
                 "detail": finding.detail,
                 "meaning": finding.explanation.meaning,
                 "remedy": finding.explanation.remedy,

@@ -51,7 +51,7 @@ FilePath = click.Path(path_type=Path, dir_okay=False)
     "--set",
     "settings",
     multiple=True,
-    help="name=value, such as lying-voters=1; see docs/reference/format-fields.md.",
+    help="name=value, such as byzantine-voters=1; see docs/reference/format-fields.md.",
 )
 def assemble(
     enrolments: tuple[Path, ...],
@@ -150,11 +150,11 @@ def sign(
             f"the genesis has no department {department}",
             f"Did you mean {near[0]}?" if near else f"It has: {', '.join(names)}.",
         )
-    if file.before is not None and file.genesis.departments[names.index(department)].nodes:
+    if file.predecessor is not None and file.genesis.departments[names.index(department)].nodes:
         raise Failure(
             f"{department} has a node, which may know more certified blocks than this file",
-            f"Sign on the node's machine: `concordat-node continue {genesis_path.name}`. If the "
-            "keys there are lost, add --recover.",
+            f"Sign on the node's machine: `concordat-node recover-ledger {genesis_path.name}`. If "
+            "the keys there are lost, add --recover.",
         )
     try:
         heard = fingerprint or click.prompt("the fingerprint, as you heard it by telephone")
@@ -168,18 +168,18 @@ def sign(
             f"the fingerprint is {file.fingerprint}",
             "It is not the one you heard: ask who assembled it for the right file.",
         )
-    console.print(bearing(len(file.genesis.voters), file.genesis.lying_voters))
+    console.print(bearing(len(file.genesis.voters), file.genesis.byzantine_voters))
     seed = read_key(keys / "record.key")
     try:
         signed = file.signed(department, Signer(seed))
     except LedgerError as error:
         raise Failure(str(error), "Is this the department's own folder of keys?") from None
-    if file.before is not None:
-        signed = _keep(keys.resolve().with_name(f"{department}.continuation.json"), signed)
+    if file.predecessor is not None:
+        signed = _keep(keys.resolve().with_name(f"{department}.successor.json"), signed)
     output = output or genesis_path.with_name(f"{department}.genesis.json")
     merged = _write_signed(output, [file, signed])
     console.print(f"{output}: signed by {department}; missing: {_missing(merged)}")
-    if merged.before is not None:
+    if merged.predecessor is not None:
         _say_how_to_continue(output)
     elif merged.signatures_missing:
         console.print("next: send it to the person who assembled, for `consortium merge`")
@@ -200,7 +200,7 @@ def merge(parts: tuple[Path, ...], output: Path) -> None:
     files = [_explained(parse_genesis_file, path.read_bytes(), str(path)) for path in parts]
     merged = _write_signed(output, files)
     console.print(f"{output}: missing: {_missing(merged)}")
-    if merged.before is not None:
+    if merged.predecessor is not None:
         _say_how_to_continue(output)
     elif not merged.signatures_missing:
         console.print("next: every department puts this file beside its node.toml")
@@ -212,25 +212,25 @@ def _missing(file: GenesisFile) -> str:
     """Say whose signatures a genesis needs. For a continuation, enough of any departments do."""
     if not file.signatures_missing:
         return "nobody"
-    if file.before is not None:
+    if file.predecessor is not None:
         return f"{file.signatures_missing} more, of any other departments"
     return ", ".join(file.missing_founders())
 
 
 def _say_how_to_continue(path: Path) -> None:
     console.print("next: send it to a department with a node, which runs")
-    console.print(f"concordat-node continue {path.name}")
+    console.print(f"concordat-node recover-ledger {path.name}")
 
 
 def _keep(path: Path, file: GenesisFile) -> GenesisFile:
-    """Keep a signed continuation where `concordat-node continue` does. Signatures there stay.
+    """Keep a signed continuation where `concordat-node recover-ledger` does. Signatures there stay.
 
     Returns what it wrote. Raises Failure if the department has signed another one.
     """
     if path.exists():
         kept = _explained(parse_genesis_file, path.read_bytes(), str(path))
         try:
-            file = file.joined(kept, str(path))
+            file = file.merged_with_stored(kept, str(path))
         except LedgerError as error:
             raise Failure(str(error), error.remedy) from None
     path.write_bytes(file.to_json())
@@ -281,7 +281,7 @@ def show(genesis_path: Path, as_json: bool) -> None:
         "missing": list(file.missing_founders()),
         "settings": {entry.name: entry.value for entry in file.genesis.settings},
         "signatures_needed": signatures_needed(
-            len(file.genesis.voters), lying_voters=file.genesis.lying_voters
+            len(file.genesis.voters), byzantine_voters=file.genesis.byzantine_voters
         ),
     }
     continued = file.genesis.continues
@@ -322,9 +322,9 @@ def enrolment(enrolment_path: Path, as_json: bool) -> None:
         fields(str(enrolment_path), values)
 
 
-def bearing(voters: int, lying_voters: int) -> str:
+def bearing(voters: int, byzantine_voters: int) -> str:
     """Say how many voters must sign a block, and how many may then be down or lie."""
-    needed = signatures_needed(voters, lying_voters=lying_voters)
+    needed = signatures_needed(voters, byzantine_voters=byzantine_voters)
     return (
         f"{needed} of {voters} voters have to sign a block: {voters - needed} may be down, and "
         f"{_may_lie(voters, needed)} may lie without two certificates for one height"
@@ -338,8 +338,8 @@ def _may_lie(voters: int, needed: int) -> int:
 
 def _show_signatures(genesis: Genesis) -> None:
     """Show how many signatures the genesis requires, beside the other possible choices."""
-    voters, lying = len(genesis.voters), genesis.lying_voters
-    chosen = signatures_needed(voters, lying_voters=lying)
+    voters, lying = len(genesis.voters), genesis.byzantine_voters
+    chosen = signatures_needed(voters, byzantine_voters=lying)
     columns = ("signatures needed", "nodes that may be down", "voters that may lie", "")
     rows = [
         (
@@ -348,12 +348,12 @@ def _show_signatures(genesis: Genesis) -> None:
             _may_lie(voters, needed),
             "this genesis" if needed == chosen else "",
         )
-        for needed in range(signatures_needed(voters, lying_voters=0), voters + 1)
+        for needed in range(signatures_needed(voters, byzantine_voters=0), voters + 1)
     ]
     table("what certifies a block", columns, rows)
     if chosen == voters:
         enough = next(
-            more for more in count(voters) if signatures_needed(more, lying_voters=lying) < more
+            more for more in count(voters) if signatures_needed(more, byzantine_voters=lying) < more
         )
         console.print(
             "Every voter has to sign. While one is down, no receipt is certified and no data is "

@@ -17,7 +17,7 @@ from cli.client import Client
 from cli.output import Failure
 from contracts.governance import Ballot, Propose, Withdraw
 from contracts.keys import KeyAdd, KeyRevoke
-from contracts.membership import read_action
+from contracts.membership import action_from_json
 from ledger.codec import Format, encode
 from ledger.errors import LedgerError
 from ledger.genesis import RecordKey
@@ -79,7 +79,7 @@ def _record_of(path: str, body: Mapping[str, Any]) -> tuple[str, Format]:
     try:
         match path.split("/")[2:]:
             case ["proposals"]:
-                action = read_action(body["action"])
+                action = action_from_json(body["action"])
                 return "consortium.propose", Propose(action, body["reason"])
             case ["proposals", proposal_id, "ballot"]:
                 return "consortium.ballot", Ballot(bytes.fromhex(proposal_id), body["approves"])

@@ -11,7 +11,7 @@ from cli.client import Client, connect, node_options
 from cli.consortium.genesis import bearing
 from cli.output import Failure, JsonOption, console, emit_json, fields, table
 from cli.write_options import Writer, decides, writes
-from contracts.refusals import moment
+from contracts.refusals import format_time
 
 PREFIX_MIN = 8
 """Fewest characters of an id that can replace the whole id."""
@@ -180,7 +180,7 @@ def adopt_document(writer: Writer, kind: str, publisher: str, document: str, rea
     _propose(writer, reason, "adopt-document", **parts)
 
 
-@propose.command("raise-rules")
+@propose.command("upgrade-rules")
 @click.argument("number", type=click.IntRange(min=1))
 @click.option("--call-off", is_flag=True, help="Call off these rules, which are decided and wait.")
 @ReasonOption
@@ -191,10 +191,10 @@ def propose_rules(writer: Writer, number: int, call_off: bool, reason: str) -> N
     They come into force after the notice period (the setting `rules-notice-ms`), once enough voters
     have software that knows them. Nodes that do not know them stop then until they are updated.
     """
-    _propose(writer, reason, "raise-rules", number=number, calls_off=call_off)
+    _propose(writer, reason, "upgrade-rules", number=number, cancel=call_off)
 
 
-@propose.command("name-issuer")
+@propose.command("add-issuer")
 @click.argument("file", type=ExistingFile)
 @ReasonOption
 @decides
@@ -204,16 +204,16 @@ def name_issuer(writer: Writer, file: Path, reason: str) -> None:
     People who sign in there see who used their data. FILE has `url`, `keys` (the content of the
     provider's `jwks_uri`), `person_claim` and `portals`, a list of `department` and `client_id`.
     """
-    _propose(writer, reason, "name-issuer", issuer=_json_file(file))
+    _propose(writer, reason, "add-issuer", issuer=_json_file(file))
 
 
-@propose.command("end-issuer")
+@propose.command("remove-issuer")
 @click.argument("issuer")
 @ReasonOption
 @decides
 def end_issuer(writer: Writer, issuer: str, reason: str) -> None:
     """Let the OpenID Connect provider with the URL ISSUER sign nobody in any more."""
-    _propose(writer, reason, "end-issuer", url=issuer)
+    _propose(writer, reason, "remove-issuer", url=issuer)
 
 
 @click.command("publish")
@@ -319,7 +319,7 @@ def status(
                 entry["proposer"],
                 _what(entry["action"]),
                 f"{entry['status']}: {entry['approvals']} of {entry['needed']} that decide",
-                moment(entry["expires_ms"]),
+                format_time(entry["expires_ms"]),
             )
             for entry in proposals
         ],
@@ -345,7 +345,7 @@ def _show_consortium(known: dict[str, Any]) -> None:
         console.print(f"voters: {sets[0]}; {sets[2]} are decided and come in a moment")
     else:
         console.print(f"voters: {sets[0]}")
-    console.print(bearing(sets[0], known["settings"]["lying-voters"]))
+    console.print(bearing(sets[0], known["settings"]["byzantine-voters"]))
     if following := known["next_rules"]:
         nodes = [node for entry in known["departments"] for node in entry["nodes"]]
         able = sum(
@@ -353,9 +353,9 @@ def _show_consortium(known: dict[str, Any]) -> None:
             for node in nodes
         )
         console.print(
-            f"rules: {known['settings']['rules']}; {following['number']} are decided and come into "
-            f"force on {moment(following['earliest_ms'])} at the earliest; {able} of {sets[0]} "
-            "voters know them"
+            f"rules: {known['settings']['rules']}; {following['number']} are decided and come "
+            f"into force on {format_time(following['earliest_ms'])} at the earliest; {able} of "
+            f"{sets[0]} voters know them"
         )
 
 
@@ -372,7 +372,7 @@ def _shown(value: dict[str, Any]) -> dict[str, Any]:
     enrolment = action.get("enrolment")
     shown = value | {
         "action": _what(action),
-        "expires": moment(value["expires_ms"]),
+        "expires": format_time(value["expires_ms"]),
         "ballots": [
             f"{cast['department']}: {'yes' if cast['approves'] else 'no'}"
             + ("" if cast["counts"] else " (does not count)")

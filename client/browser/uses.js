@@ -45,8 +45,8 @@ async function checkKey(root, key, { value, siblings, other }) {
   if (value) end = await sha([1], place, await sha(value));
   else if (other) {
     const shared = bits(place).slice(0, siblings.length / 32);
-    require(hex(other.place) !== hex(place) && bits(other.place).startsWith(shared), "invalid-path");
-    end = await sha([1], other.place, other.value_hash);
+    require(hex(other.key_hash) !== hex(place) && bits(other.key_hash).startsWith(shared), "invalid-path");
+    end = await sha([1], other.key_hash, other.value_hash);
   }
   const reached = await rootAbove(place, end, siblings);
   const stands = hex(reached) === hex(root) && !(value && other);
@@ -58,7 +58,7 @@ async function listAt(root, key, { items, siblings, other }, size) {
   const found = split(unbase64(items), size);
   const value = found.length ? join([0x92], packed(key), await headOf(found)) : null;
   const beside = other && {
-    place: unbase64(other.place),
+    key_hash: unbase64(other.key_hash),
     value_hash: unbase64(other.value_hash),
   };
   await checkKey(root, key, { value, siblings: unbase64(siblings), other: beside });
@@ -132,7 +132,7 @@ async function usesIn(root, { covered, people }, identifiers) {
 }
 
 async function readList(text, genesis, voters) {
-  const { format, person, offices, uses, more, proof } = JSON.parse(text);
+  const { format, person, providers, entries, has_more: more, proof } = JSON.parse(text);
   require(format === "concordat/uses/1" && person.identifiers.length, "not-an-access-log");
   const { facts, ...certified } = await verify(proof, genesis, voters);
   require(facts.indexes, "not-an-access-log");
@@ -140,7 +140,7 @@ async function readList(text, genesis, voters) {
   const count = (record, by) => counts.set(record, (counts.get(record) ?? 0) + by);
   const shown = [];
   for (const { provider: department, root, ...known } of facts.indexes) {
-    const index = offices.find((office) => office.department === department)?.index;
+    const index = providers.find((office) => office.department === department)?.index;
     require(!index || index.until_ms === known.until_ms, "stale-index");
     const { found, isWhole } = index
       ? await usesIn(unhex(root), index, person.identifiers)
@@ -148,7 +148,7 @@ async function readList(text, genesis, voters) {
     for (const record of found) count(record, 1);
     shown.push({ department, ...known, uses: found.length, is_whole: isWhole });
   }
-  for (const { department } of offices.filter((office) => office.missing)) {
+  for (const { department } of providers.filter((office) => office.missing)) {
     const known = shown.find((one) => one.department === department);
     if (known) known.is_whole = false;
     else {
@@ -156,7 +156,7 @@ async function readList(text, genesis, voters) {
       shown.push({ department, ...nothing });
     }
   }
-  for (const { record_id: record } of uses.flatMap((use) => use.receipts)) count(record, -1);
+  for (const { record_id: record } of entries.flatMap((one) => one.receipts)) count(record, -1);
   const left = [...counts.values()];
   require(left.every((each) => each >= 0), "unindexed-use");
   require(more || left.every((each) => each === 0), "missing-use");

@@ -141,10 +141,10 @@ const REQUEST = fields(
 const GRANT = fields(
   "grant_id consumer request version versions co_approvers status reason requested decided " +
     "pending emergency total before window in_window acknowledged voided denied " +
-    "acts receipts wanted subjects_epoch deferral also_suspended",
+    "events receipts original_request subjects_epoch deferral also_suspended",
   {
     request: REQUEST, requested: ACT, decided: ACT, total: COUNTS, before: COUNTS,
-    acts: ([count]) => count, receipts: ([count]) => count,
+    events: ([count]) => count, receipts: ([count]) => count,
   },
 );
 
@@ -174,7 +174,7 @@ const RECORD_PART = members({ leaf: bytes, leaf_index: number, path: bytes });
 export const STATE_PART = members({
   value: maybe(bytes),
   siblings: bytes,
-  other: maybe(members({ place: bytes, value_hash: bytes })),
+  other: maybe(members({ key_hash: bytes, value_hash: bytes })),
 });
 const SIGNERS = each(members({ node_id: id, timestamp_s: number, signature: bytes }));
 const CERTIFICATE = members({ height: number, tree_size: number, root: bytes, signers: SIGNERS });
@@ -296,7 +296,7 @@ async function trustIn(genesis, voters) {
     ledgerId,
     ledgers: [ledgerId, ...certificate.slice(0, 1), ...earlier].map(hex),
     fingerprint,
-    lying: new Map(found.settings).get("lying-voters") ?? 0,
+    lying: new Map(found.settings).get("byzantine-voters") ?? 0,
     changes: [{ height: 0, sets: [found.voters.map(hex)] }],
     owners: new Map(),
   };

@@ -392,7 +392,7 @@ class AsyncClient:
             yield cast("Grant", each)
 
     async def grant(self, grant_id: str) -> Grant:
-        """Get one grant. `lets_through` tells whether it allows an exchange now."""
+        """Get one grant. `allows_exchange` tells whether it allows an exchange now."""
         return cast("Grant", await self._read(f"/v1/grants/{grant_id}", consistent="true"))
 
     async def request_grant(self, wanted: GrantRequest, *, key: str | None = None) -> Written:

@@ -182,7 +182,7 @@ GRANT = fields(
             co_approvers=many(NAME, most=9),
             stage=word("received", "in-review", "information-asked"),
             approved_by=many(NAME, most=9),
-            asked=_ACT,
+            requested=_ACT,
             clock_from_ms=natural,
             allowed=maybe(REQUEST),
         )
@@ -193,7 +193,7 @@ GRANT = fields(
             confirmed=maybe(_ACT),
             review_due_ms=natural,
             review=maybe(
-                fields(verdict=word("justified", "unjustified"), findings=REASON, act=_ACT)
+                fields(verdict=word("justified", "unjustified"), findings=REASON, event=_ACT)
             ),
         )
     ),
@@ -204,12 +204,12 @@ GRANT = fields(
     acknowledged=natural,
     voided=natural,
     denied=natural,
-    acts=HEAD,
+    events=HEAD,
     receipts=HEAD,
-    wanted=maybe(REQUEST),
+    original_request=maybe(REQUEST),
     subjects_epoch=natural,
-    deferral=maybe(fields(until_ms=natural, reason=REASON, act=_ACT)),
-    also_suspended=many(fields(reason=REASON, act=_ACT), most=8),
+    deferral=maybe(fields(until_ms=natural, reason=REASON, event=_ACT)),
+    also_suspended=many(fields(reason=REASON, event=_ACT), most=8),
 )
 DATASET = fields(
     publisher=NAME,
@@ -220,7 +220,7 @@ DATASET = fields(
         authoritative=flag,
         co_approvers=many(NAME, most=8),
         derived_from=many(HASH, most=2),
-        carried=word("nodes", "elsewhere"),
+        delivery=word("nodes", "external"),
     ),
     title=text(),
     fields=many(
@@ -257,7 +257,7 @@ RECORD_PART = members(leaf=base64_of(octets()), leaf_index=natural, path=_PATH)
 STATE_PART = members(
     value=maybe(base64_of(octets())),
     siblings=base64_of(octets(0, 256 * 32)),
-    other=maybe(members(place=base64_of(HASH), value_hash=base64_of(HASH))),
+    other=maybe(members(key_hash=base64_of(HASH), value_hash=base64_of(HASH))),
 )
 _HELD = many(members(grant_id=HEX_ID, state=STATE_PART))
 STATEMENTS: dict[str, dict[str, Form]] = {
@@ -276,21 +276,21 @@ STATEMENTS: dict[str, dict[str, Form]] = {
         "dataset": NAME,
         "consumer_state": STATE_PART,
         "publisher_state": STATE_PART,
-        "offered": STATE_PART,
-        "held": STATE_PART,
+        "dataset_state": STATE_PART,
+        "head": STATE_PART,
         "grants": _HELD,
     },
     "receipts": {"grant_id": HEX_ID, "state": STATE_PART, "records": many(RECORD_PART)},
     "grants": {
         "publisher": NAME,
         "dataset": NAME,
-        "offered": STATE_PART,
+        "dataset_state": STATE_PART,
         "head": STATE_PART,
         "grants": _HELD,
     },
     "datasets": {
         "department": NAME,
-        "member": STATE_PART,
+        "department_state": STATE_PART,
         "head": STATE_PART,
         "datasets": many(members(dataset=NAME, state=STATE_PART)),
     },

@@ -143,7 +143,7 @@ def check_state(
 ) -> None:
     """Check that the state with this root has this value at `key`, or no value if it is None.
 
-    other: `place` and `value_hash` of the only key in the place of a missing one. Raises
+    other: `key_hash` and `value_hash` of the only key in the place of a missing one. Raises
     ProofRefused.
     """
     place, depth = _place(key), len(siblings)
@@ -154,10 +154,10 @@ def check_state(
     elif other is None:
         reached = bytes(HASH_BYTES)
     else:
-        apart = int.from_bytes(other["place"], "big") ^ int.from_bytes(place, "big")
+        apart = int.from_bytes(other["key_hash"], "big") ^ int.from_bytes(place, "big")
         if apart == 0 or apart >> (256 - depth):
             raise ProofRefused("another key does not stand in the missing key's place")
-        reached = digest(b"\x01", other["place"], other["value_hash"])
+        reached = digest(b"\x01", other["key_hash"], other["value_hash"])
     bits = int.from_bytes(place, "big")
     for at in range(depth - 1, -1, -1):
         right = bits >> (255 - at) & 1

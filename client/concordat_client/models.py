@@ -80,10 +80,10 @@ class Dataset(TypedDict):
 
 
 class Grant(TypedDict):
-    """A grant. description: the purpose in words. lets_through: whether an exchange could take
-    place now. why_not: the reason's code. suspended_by: the departments that have to resume it.
-    wanted: the request, if only a part of it was approved. emergency: its situation and review, if
-    it is an emergency grant."""
+    """A grant. description: the purpose in words. allows_exchange: whether an exchange could take
+    place now. denial_code: the reason's code. suspended_by: the departments that have to resume it.
+    original_request: the request, if only a part of it was approved. emergency: its situation and
+    review, if it is an emergency grant."""
 
     grant_id: str
     consumer: str
@@ -101,10 +101,10 @@ class Grant(TypedDict):
     deferred_until_ms: int
     status: str
     reason: str
-    lets_through: bool
-    why_not: str | None
+    allows_exchange: bool
+    denial_code: str | None
     suspended_by: list[str]
-    wanted: dict[str, Any] | None
+    original_request: dict[str, Any] | None
     pending: dict[str, Any] | None
     emergency: dict[str, Any] | None
     exchanges: int

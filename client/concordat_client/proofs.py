@@ -125,7 +125,7 @@ class _Block:
         if value is None:
             raise ProofRefused(f"there is no grant {entry['grant_id']}")
         found = unpack(value, formats.GRANT, most=128 * 1024)
-        for head in (found["acts"], found["receipts"]):
+        for head in (found["events"], found["receipts"]):
             _check_head(head)
         return found
 
@@ -154,7 +154,7 @@ def _record_facts(record: dict[str, Any]) -> dict[str, Any]:
 
 
 def _grant_facts(grant: Any) -> dict[str, Any]:
-    counts = {"acts": grant["acts"]["count"], "receipts": grant["receipts"]["count"]}
+    counts = {"events": grant["events"]["count"], "receipts": grant["receipts"]["count"]}
     return dict(grant) | counts
 
 
@@ -184,11 +184,11 @@ def _absence(block: _Block, statement: Any) -> Any:
         block.find(f"department/{publisher}", statement["publisher_state"]),
         block.find(f"department/{consumer}", statement["consumer_state"]),
     ]
-    found = block.find(f"dataset/{name}", statement["offered"])
+    found = block.find(f"dataset/{name}", statement["dataset_state"])
     if parties[1] is None or found is None or consumer == publisher:
         raise ProofRefused(f"{consumer} is no other department, or {name} is no dataset")
     offered = unpack(found, formats.DATASET)
-    held = block.grants(f"list/held/{consumer}/{name}", statement["held"], statement["grants"])
+    held = block.grants(f"list/held/{consumer}/{name}", statement["head"], statement["grants"])
     reasons = {}
     for grant in held:
         reason = _obstacle(grant, block.time_ms) or _party_obstacle(offered, parties)
@@ -282,7 +282,7 @@ def _receipts(block: _Block, statement: Any) -> Any:
 
 def _grants(block: _Block, statement: Any) -> Any:
     name = f"{statement['publisher']}/{statement['dataset']}"
-    if block.find(f"dataset/{name}", statement["offered"]) is None:
+    if block.find(f"dataset/{name}", statement["dataset_state"]) is None:
         raise ProofRefused(f"there is no dataset {name}")
     found = block.grants(f"list/grants/{name}", statement["head"], statement["grants"])
     return {"dataset": name, "grants": [_grant_facts(each) for each in found]}
@@ -290,7 +290,7 @@ def _grants(block: _Block, statement: Any) -> Any:
 
 def _datasets(block: _Block, statement: Any) -> Any:
     department, entries = statement["department"], statement["datasets"]
-    if block.find(f"department/{department}", statement["member"]) is None:
+    if block.find(f"department/{department}", statement["department_state"]) is None:
         raise ProofRefused(f"{department} is no department of this ledger")
     names = [each["dataset"].encode("ascii") for each in entries]
     block.whole_list(f"list/datasets/{department}", statement["head"], names)
@@ -337,7 +337,7 @@ def _timeline(block: _Block, statement: Any) -> Any:
         else:
             counted[what] += line["count"]
     _check_receipts(grant, receipts)
-    if list_head(acts) != grant["acts"]:
+    if list_head(acts) != grant["events"]:
         raise ProofRefused("it does not hold all that was done about the grant")
     names = ("acknowledged", "voided", "denied")
     if list(counted.values()) != [grant[name] for name in names]:

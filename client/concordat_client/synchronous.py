@@ -393,7 +393,7 @@ class Client:
             yield cast("Grant", each)
 
     def grant(self, grant_id: str) -> Grant:
-        """Get one grant. `lets_through` tells whether it allows an exchange now."""
+        """Get one grant. `allows_exchange` tells whether it allows an exchange now."""
         return cast("Grant", self._read(f"/v1/grants/{grant_id}", consistent="true"))
 
     def request_grant(self, wanted: GrantRequest, *, key: str | None = None) -> Written:

@@ -109,7 +109,7 @@ class Trust:
             before = founding["continues"]
             self.ledger_ids += (before["certificate"]["ledger_id"], *before["earlier"])
         settings = {each["name"]: each["value"] for each in founding["settings"]}
-        self._lying_voters = settings.get("lying-voters", 0)
+        self._byzantine_voters = settings.get("byzantine-voters", 0)
         self._sets: list[tuple[int, Sets]] = [(0, (tuple(founding["voters"]),))]
         self._owners = {
             node["node_id"]: each["department"]
@@ -159,7 +159,7 @@ class Trust:
         if not {*nodes} <= {node for voters in sets for node in voters}:
             raise VoterMismatch("a signer does not vote on this block")
         for voters in dict.fromkeys(sets):
-            signed, needed = len({*nodes} & {*voters}), (len(voters) + self._lying_voters) // 2 + 1
+            signed, needed = len({*nodes} & {*voters}), (len(voters) + self._byzantine_voters) // 2 + 1
             if signed < needed:
                 raise VoterMismatch(f"{signed} of {len(voters)} voters signed, {needed} have to")
         text = checkpoint_text(self.ledger_id, checkpoint)

@@ -1,4 +1,4 @@
-# How Prometheus reads a department's nodes. docs/guides/operating-a-node.md says how to make the token.
+# Scrapes a department's nodes. See docs/guides/operating-a-node.md for how to create the token.
 rule_files:
   - alerts.yml
 

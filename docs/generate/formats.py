@@ -253,14 +253,14 @@ def kinds() -> str:
         body = contract.body._decoder.type.__name__
         suspended = "yes" if contract.while_suspended else ""
         link = f"[{body}](#{body.lower()})"
-        rows.append((code(name), link, contract.attaches or "nothing", suspended))
+        rows.append((code(name), link, contract.attachment_type or "nothing", suspended))
     return table(("kind", "body", "attached", "also while suspended"), rows)
 
 
 def settings() -> str:
     """Make a table of the consortium's settings."""
     rows = (
-        (code(name), f"{rule.default:,}", f"{rule.least:,}", f"{rule.greatest:,}", rule.meaning)
+        (code(name), f"{rule.default:,}", f"{rule.minimum:,}", f"{rule.maximum:,}", rule.meaning)
         for name, rule in SETTINGS.items()
     )
     return table(("setting", "default", "least", "greatest", "meaning"), rows)
@@ -330,12 +330,12 @@ PARTS: dict[str, Callable[[], str]] = {
         "contracts.calendars",
         "contracts.vocabularies:Vocabulary Term",
         "contracts.catalogue:DatasetOffer Description Field DatasetWithdraw",
-        "contracts.grants:GrantRequest GrantAmend GrantAccept GrantApprove Part GrantReply "
+        "contracts.grants:GrantRequest GrantAmend GrantAccept GrantApprove PartialApproval GrantReply "
         "GrantDecision GrantDefer",
         "contracts.limits:Limits Rate Hours",
         "contracts.policies:PolicyPublish PolicyWithdraw GrantPermit GrantForbid Citation",
         "contracts.emergencies:EmergencyStart EmergencyConfirm EmergencyReview",
-        "contracts.inquiries:QuestionAsk QuestionAnswer",
+        "contracts.inquiries:InquiryOpen InquiryReply",
         "contracts.subjects:SubjectsKey",
         "contracts.usage_index:SubjectsIndex SubjectsRecount",
         "contracts.exchanges:Receipts ReceiptLine Acknowledgements Voids Denials Line",
@@ -349,14 +349,14 @@ PARTS: dict[str, Callable[[], str]] = {
     "formats of the state": partial(
         formats,
         "contracts.consortium:Member Host KeyState NodeState NextRules",
-        "contracts.governance:Proposal Cast",
+        "contracts.governance:Proposal CastVote",
         "contracts.catalogue:Dataset",
-        "contracts.grants:Grant Act Pending Emergency Review Deferral Suspension",
+        "contracts.grants:Grant GrantEvent PendingVersion Emergency Review Deferral Suspension",
         "contracts.limits:Counts",
         "contracts.policies:Policy",
-        "contracts.emergencies:Unreviewed",
-        "contracts.inquiries:QuestionState GivenAnswer",
-        "contracts.usage_index:IndexState SubjectUses",
+        "contracts.emergencies:UnreviewedEmergencies",
+        "contracts.inquiries:InquiryState ReplyState",
+        "contracts.usage_index:IndexState IndexEntry",
         "contracts.shared_documents:CandidateDocument",
         "contracts.vocabularies:Terms",
         "contracts.state_machine:Tip",
@@ -368,7 +368,7 @@ PARTS: dict[str, Callable[[], str]] = {
         "node.exchange.spool",
         "node.exchange.subject_tags",
         "audit.usage_index:OpenedTags",
-        "node.privacy.access_log:UseDetailsRequest Told",
+        "node.privacy.access_log:AccessDetailsRequest Told",
         "audit.usage_index:ShownUses UnderGrant PersonsUses ProvenUses",
     ),
     "frames": partial(table_of, "node.peers.frames"),

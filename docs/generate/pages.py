@@ -33,7 +33,7 @@ from node.exchange.error_codes import FAILURES
 from node.http.problems import PROBLEMS
 from node.peers.frames import PEER_FAULTS
 from node.replica.alarms import ALARMS
-from node.roles import READERS
+from node.roles import READER_ROLES
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -188,15 +188,15 @@ def roles() -> dict[str, str]:
     for each in iter_route_contexts(APP.routes):
         if isinstance(each.original_route, APIRoute):
             allowed = allowed_roles(each.original_route.dependant)
-            if set(READERS) <= set(allowed):
-                allowed = ("any", *(role for role in allowed if role not in READERS))
+            if set(READER_ROLES) <= set(allowed):
+                allowed = ("any", *(role for role in allowed if role not in READER_ROLES))
             words = ", ".join(allowed) or "none"
             found |= {f"{verb} {each.path_format}": words for verb in each.methods or ()}
     return found
 
 
 def allowed_roles(dependant: Dependant) -> tuple[str, ...]:
-    """Return the roles that a route passes to `node.http.authorization.needs`."""
+    """Return the roles that a route passes to `node.http.authorization.require_role`."""
     for each in dependant.dependencies:
         if each.call is not None and "needs.<locals>" in each.call.__qualname__:
             return cast("tuple[str, ...]", inspect.getclosurevars(each.call).nonlocals["roles"])

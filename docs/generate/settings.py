@@ -38,5 +38,5 @@ def _row(setting: Field[Any]) -> tuple[str, ...]:
         TOML_TYPES.get(get_origin(base) or base, "array"),
         code(json.dumps(setting.default)),
         ", ".join(allowed),
-        setting.metadata["meaning"],
+        setting.metadata["description"],
     )

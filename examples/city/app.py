@@ -182,7 +182,7 @@ async def sign_out() -> Response:
 async def identify(request: Request, person: Person) -> Response:
     """Tell the page "My data" who somebody is, by a code in its address."""
     asked = request.query_params
-    back = f"{MY_DATA}/sign-in/return"
+    back = f"{MY_DATA}/sign-in/callback"
     is_complete = {"state", "nonce", "code_challenge"} <= asked.keys()
     if not MY_DATA or asked.get("redirect_uri") != back or not is_complete:
         raise HTTPException(404)
@@ -396,7 +396,9 @@ async def book(request: Request, person: Person, number: str) -> Response:
 async def health_code(request: Request, person: Person) -> Response:
     """Say whether there is an emergency, and what was shared in earlier ones."""
     past = await health.emergencies(request.app.state.sharing, DEPARTMENT)
-    return show(request, "health.html", past=past, now=any(each["lets_through"] for each in past))
+    return show(
+        request, "health.html", past=past, now=any(each["allows_exchange"] for each in past)
+    )
 
 
 @app.post("/health-code")

@@ -26,7 +26,7 @@ class Sharing:
         """
         if (dataset, why) not in self._grants:
             async for each in self.node.grants(consumer=self._department, status="approved"):
-                if each["lets_through"]:
+                if each["allows_exchange"]:
                     name = f"{each['provider']}/{each['dataset']}"
                     self._grants[name, each["description"]] = each
         try:

@@ -222,10 +222,10 @@ def outside_fields(story: Story) -> None:
     grant_id = story.grants["housing"]
     purpose = "allocation of social housing"
     code = _denied(story, "housing", grant_id, purpose, fields=["address"])
-    _expect(code == "not-granted-field", f"not-granted-field, not {code}")
+    _expect(code == "field-not-granted", f"field-not-granted, not {code}")
     code = _denied(story, "housing", grant_id, "curiosity")
     _expect(code == "purpose-mismatch", f"purpose-mismatch, not {code}")
-    say("       refused: not-granted-field, and purpose-mismatch; both are on the ledger")
+    say("       refused: field-not-granted, and purpose-mismatch; both are on the ledger")
 
 
 def many(story: Story) -> None:
@@ -443,7 +443,9 @@ def _grant(
     say(f"       {consumer} may read {dataset} ({', '.join(fields)}) for: {purpose}")
     _wait_for(
         lambda: (
-            story.cluster[consumer].client("steward").get(f"/v1/grants/{grant_id}")["lets_through"]
+            story.cluster[consumer]
+            .client("steward")
+            .get(f"/v1/grants/{grant_id}")["allows_exchange"]
         ),
         "the consumer's node to know of the approval",
     )

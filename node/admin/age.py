@@ -19,7 +19,7 @@ MAGIC = b"age-encryption.org/"
 """The first bytes of an age file of any version."""
 
 HEADER_BYTES_MAX = 64 * 1024
-"""Limit of the header, in bytes. pyrage itself would buffer a header of any size."""
+"""Maximum header size. pyrage itself would buffer a header of any size."""
 
 
 class _MonitoredFile:

@@ -1,20 +1,21 @@
-"""Backups: what a node alone has, in one encrypted file.
+"""Creates and restores backups: one encrypted file with the data that only this node has.
 
-| part           | content                                                                        |
-|----------------|--------------------------------------------------------------------------------|
-| `backup.json`  | version, department, node, time, and the name of the configuration file        |
-| `secret.key`   | the node's secret, which opens the vault                                       |
-| `files/PATH`   | configuration, genesis, enrolment, tokens, the secrets that sources need, and  |
-|                | the files of people and of members in the spool                                |
-| `outside/PATH` | those of them that are not in the folder of the configuration                  |
-| `vault/NAME`   | the vault's LevelDB, as of one moment                                          |
+| member         | content                                                                      |
+|----------------|------------------------------------------------------------------------------|
+| `backup.json`  | manifest: version, department, node, time, name of the configuration file    |
+| `secret.key`   | the node's secret, which decrypts the vault                                  |
+| `files/PATH`   | configuration, genesis, enrolment, tokens, source credentials, and the       |
+|                | pseudonym and member files in the spool                                      |
+| `outside/PATH` | those of the above that are outside the configuration's directory            |
+| `vault/NAME`   | a point-in-time snapshot of the vault's LevelDB                              |
 
-It is a tar archive in the `age` format (`node.admin.age`). It never has signing keys: a restored
-node is a new one. The ledger is at every member, and a source's data is its owner's to back up.
+A backup is a tar archive encrypted with age (`node.admin.age`). It never contains signing keys, so
+a restored node has a new identity. It also omits the ledger, which every member has, and the data
+in sources, which their owners back up.
 
-The node may run meanwhile. LevelDB never changes a table, so the copy of the vault links the tables
-and copies only the logs. The copy is then opened, which proves it. If files went away meanwhile, it
-is made again.
+The node may keep running during a backup. LevelDB tables are immutable, so the snapshot hard-links
+them and copies only the logs. It is verified by opening it, and retried if files were deleted in
+the meantime.
 """
 
 import fcntl
@@ -35,13 +36,17 @@ import msgspec
 from msgspec import Meta
 from pyrage import x25519
 
-from audit.sources.leveldb_files import drop_foreign_tables, read_live
+from audit.sources.leveldb_files import delete_unreferenced_tables, read_live_files
 from contracts.consortium import genesis_state
 from ledger.genesis import EnrolmentFile, GenesisFile
 from node.admin.age import MAGIC, decrypt_stream, encrypt_stream
 from node.admin.init import check_host_port, check_names, enrol
 from node.admin.recovery_key import RecoveryKey, parse_recipient
-from node.admin.replace_identity import described, moved, proposal_for
+from node.admin.replace_identity import (
+    admission_proposal,
+    find_title_and_address,
+    update_rpc_address,
+)
 from node.config import Config, load_config
 from node.console.pseudonyms import PEOPLE_FILE
 from node.credentials.identity import (
@@ -63,7 +68,7 @@ from node.errors import (
     StoreInUse,
     Unavailable,
 )
-from node.exchange.vault import Vault, check_vault_there
+from node.exchange.vault import Vault, check_vault_exists
 from node.replica.errors import StoreCorrupt
 from node.runtime.peer_monitor import LATEST_S
 from node.storage.leveldb import LevelStore
@@ -81,77 +86,86 @@ from node.tasks.block_sync import MEMBERS_FILE
 from node.tasks.health_checks import BACKUP_FILE
 
 VERSION = 1
-"""Version of a backup's content. A reader refuses later ones."""
+"""Version of the backup format. Later versions are rejected."""
 
 FILES_BYTES_MAX = 16 * 1024 * 1024
-"""Limit of the configuration's files together, in bytes. The vault has no limit."""
+"""Maximum total size of the configuration files. The vault's size is not limited."""
 
 NAME_BYTES_MAX = 16 * 1024
-"""Limit of a long name in the archive, in bytes."""
+"""Maximum size of a tar long-name header."""
 
-TRIES = 10
-"""Tries to read files that change meanwhile."""
+ATTEMPTS_MAX = 10
+"""Maximum attempts to get a consistent copy of files that are being modified."""
 
-_VAULT = "vault/"
-_SINGLE = ("backup.json", "secret.key")
-_OTHER_BYTES_MAX = 1024 * 1024
-_NONE = "it opens, and is no backup of a node"
+_VAULT_PREFIX = "vault/"
+_FIXED_MEMBERS = ("backup.json", "secret.key")
+_OVERHEAD_BYTES_MAX = 1024 * 1024
+_NOT_A_BACKUP = "it decrypts, but is not a node backup"
 
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """The content of a backup. made_ms: Unix time. config: path of the configuration file.
+    """The contents of a backup, apart from the vault's files.
 
-    files: by path, which is absolute for those outside the configuration's folder.
+    Attributes:
+        created_ms: Unix time of the backup.
+        config: Name of the configuration file.
+        files: Contents by path. Paths outside the configuration's directory are absolute.
     """
 
     department: str
     node_id: str
-    made_ms: int
+    created_ms: int
     config: str
     files: dict[str, bytes]
     secret: bytes
     vault_bytes: int = 0
 
     @property
-    def made(self) -> str:
-        """The time at which it was made, for people."""
-        return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self.made_ms / 1000))
+    def created_at(self) -> str:
+        """The creation time, formatted for display."""
+        return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(self.created_ms / 1000))
 
 
-# Making.
+# Creating.
 
 
-def make_backup(config_path: Path, target: Path) -> Backup:
-    """Write a backup of a node, which may be running, to the file `target`.
+def create_backup(config_path: Path, target: Path) -> Backup:
+    """Write a backup of a node, which may be running, to `target`.
 
-    An older backup stays until the new one is whole, and any other file for good. Raises
-    ConfigInvalid, IdentityInvalid, StoreInUse while another backup is made, StoreMissing,
-    StoreCorrupt or Unavailable.
+    An existing backup is replaced atomically. Any other kind of file is never overwritten.
+
+    Raises:
+        ConfigInvalid: The configuration is invalid, or `target` exists and is not a backup.
+        IdentityInvalid: The node's keys cannot be loaded.
+        StoreInUse: Another backup is in progress.
+        StoreMissing: The vault is missing.
+        StoreCorrupt: The vault is corrupt.
+        Unavailable: A file cannot be read or written.
     """
     _check_target(target)
     config = load_config(config_path)
-    recipient = parse_recipient(config.node.backups_for)
+    recipient = parse_recipient(config.node.backup_recipient)
     keys = config.path(config.node.keys)
     identity = load_identity(keys)
     spool = config.path(config.node.spool)
-    check_vault_there(spool / "vault", keys=keys)
-    with _alone(spool) as folder:
-        files = _files(config_path)
-        for _ in range(TRIES):
-            vault = _copy_of_vault(spool / "vault", folder, identity)
-            before, files = files, _files(config_path)
-            if files == before:
+    check_vault_exists(spool / "vault", keys=keys)
+    with _locked_staging_directory(spool) as directory:
+        files = _read_config_files(config_path)
+        for _ in range(ATTEMPTS_MAX):
+            vault = _snapshot_vault(spool / "vault", directory, identity)
+            previous, files = files, _read_config_files(config_path)
+            if files == previous:
                 break
         else:
             raise Unavailable(
-                "the files of the configuration change all the time",
-                remedy="Try again once nobody changes them.",
+                "the configuration files kept changing during the backup",
+                remedy="Try again when they are not being edited.",
             )
-        made = Backup(
+        backup = Backup(
             department=config.node.department,
             node_id=identity.node_id.hex(),
-            made_ms=time.time_ns() // 1_000_000,
+            created_ms=time.time_ns() // 1_000_000,
             config=config.file.resolve().name,
             files=files,
             secret=read_secret(keys / "secret.key"),
@@ -159,162 +173,173 @@ def make_backup(config_path: Path, target: Path) -> Backup:
         )
         remove_unfinished(target)
         with replaced(target, mode=0o600) as file:
-            _write(file, made, vault, recipient)
-    with suppress(Unavailable):  # the backup is good all the same
-        write_whole(spool / BACKUP_FILE, str(made.made_ms).encode(), mode=0o600)
-    return made
+            _write_archive(file, backup, vault, recipient)
+    with suppress(Unavailable):  # the backup itself has succeeded
+        write_whole(spool / BACKUP_FILE, str(backup.created_ms).encode(), mode=0o600)
+    return backup
 
 
 def _check_target(target: Path) -> None:
-    """Check that a file that is to be replaced is a backup. Raises ConfigInvalid, Unavailable."""
+    """Refuse to overwrite a file that is not a backup."""
     try:
         with target.open("rb") as file:
-            begins = file.read(len(MAGIC))
+            magic = file.read(len(MAGIC))
     except FileNotFoundError:
         return
     except OSError as error:
         raise unavailable(error, target) from None
-    if begins != MAGIC:
-        raise ConfigInvalid(f"{target} is no backup", remedy="Name another file for the backup.")
+    if magic != MAGIC:
+        raise ConfigInvalid(f"{target} is not a backup", remedy="Choose another file name.")
 
 
-def _write(
-    file: BinaryIO, made: Backup, vault: Iterable[Path], recipient: x25519.Recipient
+def _write_archive(
+    file: BinaryIO, backup: Backup, vault: Iterable[Path], recipient: x25519.Recipient
 ) -> None:
-    about = {
+    manifest = {
         "version": VERSION,
-        "department": made.department,
-        "node_id": made.node_id,
-        "made_ms": made.made_ms,
-        "config": made.config,
+        "department": backup.department,
+        "node_id": backup.node_id,
+        "made_ms": backup.created_ms,
+        "config": backup.config,
     }
-    small = {"backup.json": json.dumps(about).encode(), "secret.key": made.secret.hex().encode()}
-    for name, content in made.files.items():
-        small[f"outside{name}" if name.startswith("/") else f"files/{name}"] = content
+    members = {
+        "backup.json": json.dumps(manifest).encode(),
+        "secret.key": backup.secret.hex().encode(),
+    }
+    for name, content in backup.files.items():
+        members[f"outside{name}" if name.startswith("/") else f"files/{name}"] = content
     with (
         encrypt_stream(file, recipient) as stream,
         tarfile.open(fileobj=stream, mode="w|") as archive,
     ):
-        for name, content in small.items():
-            archive.addfile(_member(name, len(content), made), BytesIO(content))
+        for name, content in members.items():
+            archive.addfile(_tar_header(name, len(content), backup), BytesIO(content))
         for path in vault:
             with path.open("rb") as table:
                 size = os.fstat(table.fileno()).st_size
-                archive.addfile(_member(_VAULT + path.name, size, made), table)
+                archive.addfile(_tar_header(_VAULT_PREFIX + path.name, size, backup), table)
 
 
-def _member(name: str, size: int, made: Backup) -> tarfile.TarInfo:
+def _tar_header(name: str, size: int, backup: Backup) -> tarfile.TarInfo:
     member = tarfile.TarInfo(name)
-    member.size, member.mode, member.mtime = size, 0o600, made.made_ms // 1000
+    member.size, member.mode, member.mtime = size, 0o600, backup.created_ms // 1000
     return member
 
 
-def _files(config_path: Path) -> dict[str, bytes]:
-    """Read the configuration and the files that it names. Raises ConfigInvalid, Unavailable."""
+def _read_config_files(config_path: Path) -> dict[str, bytes]:
+    """Read the configuration file and the files that it references."""
     config = load_config(config_path)
-    named = [config.node.genesis, config.http.tls_certificate, config.http.tls_key]
-    named += [config.console.client_secret_file, config.console.my_data_secret_file]
-    named += [config.mail.password_file]
+    required = [config.node.genesis, config.http.tls_certificate, config.http.tls_key]
+    required += [config.console.client_secret_file, config.console.my_data_secret_file]
+    required += [config.mail.password_file]
     for table in config.sources.values():
-        named += [value for key, value in table.items() if key.endswith("_file")]
+        required += [value for key, value in table.items() if key.endswith("_file")]
     optional = [
         config.node.tokens,
         enrolment_path(config.base, config.node.department).name,
         f"{config.node.spool}/{PEOPLE_FILE}",
         f"{config.node.spool}/{MEMBERS_FILE}",
     ]
-    found = {config.file.resolve().name: _content(config.file)}
-    for name in filter(None, [*named, *optional]):
+    contents = {config.file.resolve().name: _read_file(config.file)}
+    for name in filter(None, [*required, *optional]):
         path = Path(os.path.normpath(config.base / name))
-        if _is_key(path, config):
+        if _is_in_keys_directory(path, config):
             raise ConfigInvalid(
-                f"the configuration names {path}, and no backup has files of the folder of keys",
-                remedy="Move that file to another folder, and correct the configuration.",
+                f"the configuration references {path}, but files in the keys directory are never "
+                "backed up",
+                remedy="Move that file to another directory, and update the configuration.",
             )
         if path.exists() or name not in optional:
             inside = path.is_relative_to(config.base)
             stored = path.relative_to(config.base) if inside else path
-            found[stored.as_posix()] = _content(path)
-    if sum(map(len, found.values())) > FILES_BYTES_MAX:
+            contents[stored.as_posix()] = _read_file(path)
+    if sum(map(len, contents.values())) > FILES_BYTES_MAX:
         raise ConfigInvalid(
-            f"the files that the configuration names have more than {FILES_BYTES_MAX} bytes: "
-            f"{', '.join(found)}",
-            remedy="Does it name the right files? A source's data is no part of a backup.",
+            f"the files that the configuration references exceed {FILES_BYTES_MAX} bytes: "
+            f"{', '.join(contents)}",
+            remedy="Check the file paths in the configuration. Source data is not backed up.",
         )
-    return found
+    return contents
 
 
-def _is_key(path: Path, config: Config) -> bool:
-    """Return whether a file is in the folder of the signing keys."""
+def _is_in_keys_directory(path: Path, config: Config) -> bool:
     return path.resolve().is_relative_to(config.path(config.node.keys).resolve())
 
 
-def _content(path: Path) -> bytes:
+def _read_file(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
-            return file.read(FILES_BYTES_MAX + 1)  # more than all of them may have
+            return file.read(FILES_BYTES_MAX + 1)  # enough to detect that the limit is exceeded
     except OSError as error:
         raise unavailable(error, path) from None
 
 
 @contextmanager
-def _alone(spool: Path) -> Iterator[Path]:
-    """Give an empty folder for the copy of the vault, to one backup at a time.
+def _locked_staging_directory(spool: Path) -> Iterator[Path]:
+    """Take the backup lock and yield an empty directory for the vault snapshot.
 
-    It is in the spool, because links do not lead to other disks. Raises StoreInUse, Unavailable.
+    The directory is inside the spool, because hard links cannot cross file systems.
+
+    Raises:
+        StoreInUse: Another backup holds the lock.
+        Unavailable: An I/O error occurred.
     """
-    folder = spool / "backup"
+    directory = spool / "backup"
     try:
-        private_folder(folder)
-        lock = os.open(folder, os.O_RDONLY)
+        private_folder(directory)
+        lock = os.open(directory, os.O_RDONLY)
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            for left in folder.iterdir():  # by a backup that was killed
-                _remove(left)
-            with TemporaryDirectory(dir=folder) as copy:
+            for leftover in directory.iterdir():  # from a backup that was killed
+                _remove(leftover)
+            with TemporaryDirectory(dir=directory) as copy:
                 yield Path(copy)
         finally:
             os.close(lock)
     except BlockingIOError:
         raise StoreInUse(
-            "another backup of this node is being made", remedy="Wait until it is done."
+            "another backup of this node is in progress", remedy="Wait for it to finish."
         ) from None
     except OSError as error:
-        raise unavailable(error, folder) from None
+        raise unavailable(error, directory) from None
 
 
-def _copy_of_vault(vault: Path, folder: Path, identity: Identity) -> list[Path]:
-    """Copy the vault as of one moment, and open the copy. Returns its files.
+def _snapshot_vault(vault: Path, directory: Path, identity: Identity) -> list[Path]:
+    """Take a snapshot of the vault, verify it, and return its files.
 
-    Raises StoreCorrupt or Unavailable.
+    Raises:
+        StoreCorrupt: No attempt produced a valid snapshot.
     """
     if not vault.is_dir():
         return []
-    copy = folder / "vault"
-    for remaining in reversed(range(TRIES)):
+    copy = directory / "vault"
+    for remaining in reversed(range(ATTEMPTS_MAX)):
         shutil.rmtree(copy, ignore_errors=True)
         copy.mkdir()
         try:
             _copy_files(vault, copy)
-            cut_torn_end(copy)  # of a write that was under way
-            _prove(copy, identity, is_copy=True)
+            cut_torn_end(copy)  # a write may have been in progress
+            _verify_vault(copy, identity, is_copy=True)
         except (FileNotFoundError, StoreCorrupt):
             if not remaining:
                 raise
             continue
         break
-    return [path for path in sorted(copy.iterdir()) if _counts(path)]
+    return [path for path in sorted(copy.iterdir()) if _is_leveldb_file(path)]
 
 
-def _counts(path: Path) -> bool:
+def _is_leveldb_file(path: Path) -> bool:
     return path.suffix in (".ldb", ".sst", ".log") or path.name.startswith(("CURRENT", "MANIFEST-"))
 
 
 def _copy_files(vault: Path, copy: Path) -> None:
     """Copy the files of a LevelDB that may be open.
 
-    The tables of the manifest's moment are linked before and after the manifest is copied. The logs
-    come after it. Raises FileNotFoundError if some of them went away meanwhile.
+    Tables are linked both before and after the manifest is copied, so that all those it lists are
+    included. The logs are copied after the manifest.
+
+    Raises:
+        FileNotFoundError: LevelDB deleted a required file in the meantime.
     """
     current = (vault / "CURRENT").read_bytes()
     _link_tables(vault, copy)
@@ -324,10 +349,10 @@ def _copy_files(vault: Path, copy: Path) -> None:
     for log in sorted(vault.glob("*.log")):
         shutil.copyfile(log, copy / log.name)
     _link_tables(vault, copy)
-    drop_foreign_tables(copy)
-    oldest = read_live(copy).log_number
+    delete_unreferenced_tables(copy)
+    oldest = read_live_files(copy).log_number
     if oldest and not (copy / f"{oldest:06d}.log").exists():
-        raise FileNotFoundError(f"{vault}: a log went away")
+        raise FileNotFoundError(f"{vault}: a log file was deleted during the copy")
 
 
 def _link_tables(vault: Path, copy: Path) -> None:
@@ -337,21 +362,21 @@ def _link_tables(vault: Path, copy: Path) -> None:
             try:
                 linked.hardlink_to(path)
             except FileNotFoundError:
-                continue  # LevelDB misses it when it opens the copy, if it counts
-            except OSError:  # a file system without links
+                continue  # if the table is needed, opening the copy will fail
+            except OSError:  # the file system does not support hard links
                 shutil.copyfile(path, linked)
 
 
-def _prove(vault: Path, identity: Identity, *, is_copy: bool = False) -> None:
-    """Open a vault that nobody uses, and one of its entries. Raises StoreCorrupt, Unavailable."""
+def _verify_vault(vault: Path, identity: Identity, *, is_copy: bool = False) -> None:
+    """Verify an unused vault by decrypting one entry. Raises StoreCorrupt or Unavailable."""
     opened = Vault(vault, identity)
     try:
-        opened.open_one()
+        opened.check_secret()
         if is_copy:
-            opened.forget_unfinished()
+            opened.clear_recovery_state()
     finally:
         opened.close()
-        if not is_copy:  # a copy has links to the node's own tables, which keep their owner
+        if not is_copy:  # a copy links to the node's own tables, whose owner must not change
             for path in vault.iterdir():
                 give_owner(path, like=vault)
 
@@ -360,21 +385,22 @@ def _prove(vault: Path, identity: Identity, *, is_copy: bool = False) -> None:
 
 
 def read_backup(file: BinaryIO, key: RecoveryKey) -> Backup:
-    """Read a backup to its end, which proves that all of it opens.
+    """Read a backup to the end, which authenticates all of it.
 
-    Raises BackupTruncated, BackupDamaged, BackupNewer, WrongBackupKey.
+    Raises:
+        BackupInvalid: It is truncated, damaged, too new or encrypted for another key.
     """
     parts: dict[str, bytes] = {}
     vault_bytes = 0
-    with closing(_parts(file, key)) as members:
+    with closing(_iter_members(file, key)) as members:
         for name, part in members:
-            if name.startswith(_VAULT):
+            if name.startswith(_VAULT_PREFIX):
                 while block := part.read(FILES_BYTES_MAX):
                     vault_bytes += len(block)
                 continue
             parts[name] = part.read(FILES_BYTES_MAX)
             if name == "backup.json":
-                about = _about(parts[name])
+                manifest = _parse_manifest(parts[name])
     files = {
         name.removeprefix("files/").removeprefix("outside"): content
         for name, content in parts.items()
@@ -382,101 +408,104 @@ def read_backup(file: BinaryIO, key: RecoveryKey) -> Backup:
     }
     try:
         secret = bytes.fromhex(parts["secret.key"].decode("ascii"))
-        if about.config not in files or "/" in about.config or len(secret) != 32:
+        if manifest.config not in files or "/" in manifest.config or len(secret) != 32:
             raise ValueError
     except (KeyError, ValueError, UnboundLocalError):
-        raise BackupDamaged(_NONE) from None
+        raise BackupDamaged(_NOT_A_BACKUP) from None
     return Backup(
-        department=about.department,
-        node_id=about.node_id,
-        made_ms=about.made_ms,
-        config=about.config,
+        department=manifest.department,
+        node_id=manifest.node_id,
+        created_ms=manifest.made_ms,
+        config=manifest.config,
         files=files,
         secret=secret,
         vault_bytes=vault_bytes,
     )
 
 
-class _Versioned(msgspec.Struct):
+class _ManifestVersion(msgspec.Struct):
     version: int
 
 
-class _About(_Versioned):
+class _Manifest(_ManifestVersion):
     department: str
     node_id: Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
     made_ms: Annotated[int, Meta(ge=0, le=LATEST_S * 1000)]
     config: str
 
 
-def _about(content: bytes) -> _About:
+def _parse_manifest(content: bytes) -> _Manifest:
     try:
-        version = msgspec.json.decode(content, type=_Versioned).version
+        version = msgspec.json.decode(content, type=_ManifestVersion).version
         if version > VERSION:
-            raise BackupNewer(f"its version is {version}, and this program knows {VERSION}")
-        return msgspec.json.decode(content, type=_About)
+            raise BackupNewer(f"its format version is {version}; this release supports {VERSION}")
+        return msgspec.json.decode(content, type=_Manifest)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        raise BackupDamaged(_NONE) from None
+        raise BackupDamaged(_NOT_A_BACKUP) from None
 
 
-class _PartHeader(tarfile.TarInfo):
-    """The header of a part. The library reads long names whole, before it returns the part.
+class _BoundedTarInfo(tarfile.TarInfo):
+    """A tar header that limits long names, which `tarfile` would read into memory in full.
 
-    It lets subclasses replace `_proc_member`, which every header passes on all versions of Python.
+    `_proc_member` is the hook for subclasses that every header passes through, in all Python
+    versions.
     """
 
     def _proc_member(self, archive: tarfile.TarFile) -> tarfile.TarInfo:
         if not self.isreg() and self.size > NAME_BYTES_MAX:
-            raise BackupDamaged(_NONE)
+            raise BackupDamaged(_NOT_A_BACKUP)
         member: tarfile.TarInfo = super()._proc_member(archive)  # type: ignore[misc]
         return member
 
 
-def _parts(file: BinaryIO, key: RecoveryKey) -> Generator[tuple[str, IO[bytes]], None, None]:
-    """Yield the files in a backup by name, and then read to its end."""
+def _iter_members(file: BinaryIO, key: RecoveryKey) -> Generator[tuple[str, IO[bytes]], None, None]:
+    """Yield the name and content of each archive member, then authenticate the rest of the file."""
     files_bytes = 0
     try:
         with (
             decrypt_stream(file, key.identity) as stream,
-            tarfile.open(fileobj=stream, mode="r|", tarinfo=_PartHeader) as archive,
+            tarfile.open(fileobj=stream, mode="r|", tarinfo=_BoundedTarInfo) as archive,
         ):
             for member in archive:
-                part = archive.extractfile(member) if _is_part(member) else None
+                part = archive.extractfile(member) if _is_expected_member(member) else None
                 if part is None:
-                    raise BackupDamaged(f"no backup has a part like {member.name[:100]!a}")
-                if not member.name.startswith(_VAULT):
+                    raise BackupDamaged(f"unexpected archive member {member.name[:100]!a}")
+                if not member.name.startswith(_VAULT_PREFIX):
                     files_bytes += member.size + tarfile.BLOCKSIZE
-                    if files_bytes > FILES_BYTES_MAX + _OTHER_BYTES_MAX:
-                        raise BackupDamaged("its files are larger than those of any backup")
+                    if files_bytes > FILES_BYTES_MAX + _OVERHEAD_BYTES_MAX:
+                        raise BackupDamaged("its files exceed the size limit")
                 yield member.name, part
     except tarfile.TarError:
-        raise BackupDamaged(_NONE) from None
+        raise BackupDamaged(_NOT_A_BACKUP) from None
 
 
-def _is_part(member: tarfile.TarInfo) -> bool:
-    """Return whether `_write` makes such a member.
+def _is_expected_member(member: tarfile.TarInfo) -> bool:
+    """Return whether `_write_archive` could have written this member.
 
-    It makes no sparse ones, so a backup never takes more room than its file.
+    Sparse members are rejected, so a restored backup is never larger than its file.
     """
     if not member.isreg() or member.issparse():
         return False
-    folder, _, name = member.name.partition("/")
-    if folder == "vault":
-        return "/" not in name and _counts(Path(name))
-    if folder in ("files", "outside"):
-        is_whole = os.path.normpath(name) == name and "\0" not in name
-        return is_whole and name.partition("/")[0] not in ("", ".", "..")
-    return member.name in _SINGLE
+    directory, _, name = member.name.partition("/")
+    if directory == "vault":
+        return "/" not in name and _is_leveldb_file(Path(name))
+    if directory in ("files", "outside"):
+        is_normalized = os.path.normpath(name) == name and "\0" not in name
+        return is_normalized and name.partition("/")[0] not in ("", ".", "..")
+    return member.name in _FIXED_MEMBERS
 
 
 # Restoring.
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
-    """A node made from a backup, which is still to be admitted.
+class RestoreResult:
+    """A node that was restored from a backup and has yet to be admitted.
 
-    config: the new one. enrolment: None for the folder of a department that another one hosts.
-    proposal: how another member admits the node (`proposal_for`).
+    Attributes:
+        config: The restored node's configuration.
+        enrolment: None for a hosted department.
+        proposal: What another member has to propose to admit the node (see `admission_proposal`).
     """
 
     backup: Backup
@@ -486,62 +515,67 @@ class Restored:
 
 
 def restore(
-    file: BinaryIO, key: RecoveryKey, folder: Path, *, rpc_address: str | None, outside: bool
-) -> Restored:
-    """Make a node from a backup, with new signing keys and an enrolment, in `folder`.
+    file: BinaryIO, key: RecoveryKey, directory: Path, *, rpc_address: str | None, outside: bool
+) -> RestoreResult:
+    """Restore a backup into `directory` as a new node, with new signing keys and an enrolment.
 
-    rpc_address: under which peers reach it; None for the old node's, or if another department goes
-    on hosting this one. outside: also write what the configuration keeps elsewhere.
-    Nothing is overwritten, and on failure nothing stays. Raises the errors of `read_backup`,
-    IdentityInvalid if something is in the way, ConfigInvalid, Unavailable.
+    Nothing is overwritten, and a failure leaves nothing behind.
+
+    Args:
+        rpc_address: The address for peers. None keeps the old address, or keeps a hosted department
+            hosted.
+        outside: Also restore files that belong outside `directory`.
+
+    Raises:
+        BackupInvalid: See `read_backup`.
+        IdentityInvalid: A path already exists, or is outside `directory` without `outside`.
+        ConfigInvalid: The configuration or the address is invalid.
+        Unavailable: A file cannot be written.
     """
     backup = read_backup(file, key)
-    folder = folder.resolve()
-    config = _config_of(backup, folder)
+    directory = directory.resolve()
+    config = _load_backup_config(backup, directory)
     keys, spool = config.path(config.node.keys), config.path(config.node.spool)
-    files = {Path(os.path.normpath(folder / name)): text for name, text in backup.files.items()}
+    files = {Path(os.path.normpath(directory / name)): text for name, text in backup.files.items()}
     for path in files:
-        if _is_key(path, config):
-            raise BackupDamaged(f"it has {path}, and keys are never in a backup")
-    new = [*files, keys, spool / "vault", config.path(config.node.data)]
-    _check_free(new, folder, outside=outside)
-    with _made_for_node(new, folder):
-        _write_vault(file, key, spool)
+        if _is_in_keys_directory(path, config):
+            raise BackupDamaged(f"it contains {path}, but backups never contain keys")
+    new_paths = [*files, keys, spool / "vault", config.path(config.node.data)]
+    _check_destinations(new_paths, directory, outside=outside)
+    with _creating_paths(new_paths, directory):
+        _extract_vault(file, key, spool)
         for path, content in files.items():
             if path != config.file:
                 make_folder(path.parent)
                 write_whole(path, content, mode=0o600)
         identity = create_identity(keys, keep={"secret": backup.secret})
         if backup.vault_bytes:
-            _prove(spool / "vault", identity)
+            _verify_vault(spool / "vault", identity)
         genesis = load_genesis(config.path(config.node.genesis))
-        old = bytes.fromhex(backup.node_id)
-        proposal = proposal_for(config, genesis_state(genesis.genesis), old)
+        old_node_id = bytes.fromhex(backup.node_id)
+        proposal = admission_proposal(config, genesis_state(genesis.genesis), old_node_id)
         enrolment, text = None, files[config.file]
         if rpc_address is not None or not is_hosted(config):
-            enrolment, text = _enrolled_anew(config, identity, backup, genesis, rpc_address)
+            enrolment, text = _enrol_restored_node(config, identity, backup, genesis, rpc_address)
         write_whole(config.file, text, mode=0o600)
-    return Restored(backup, config, enrolment, proposal)
+    return RestoreResult(backup, config, enrolment, proposal)
 
 
-def _enrolled_anew(
+def _enrol_restored_node(
     config: Config,
     identity: Identity,
     backup: Backup,
     genesis: GenesisFile,
     rpc_address: str | None,
 ) -> tuple[EnrolmentFile, bytes]:
-    """Write the enrolment of a restored node. Returns it, and the text of the new node.toml.
-
-    Raises ConfigInvalid or Unavailable.
-    """
+    """Write a restored node's enrolment, and return it with the content of the new node.toml."""
     department = config.node.department
-    title, address = described(config, genesis.genesis, bytes.fromhex(backup.node_id))
+    title, address = find_title_and_address(config, genesis.genesis, bytes.fromhex(backup.node_id))
     check_names(department=department, title=title)
-    before = config.rpc.address or address
-    address = rpc_address or before
+    old_address = config.rpc.address or address
+    address = rpc_address or old_address
     if address is None:
-        raise ConfigInvalid("the backup names no address for peers", remedy="Give --rpc-address.")
+        raise ConfigInvalid("the backup has no address for peers", remedy="Pass --rpc-address.")
     check_host_port("--rpc-address", address)
     enrolment = enrol(
         identity,
@@ -552,44 +586,51 @@ def _enrolled_anew(
     )
     write_whole(enrolment_path(config.base, department), enrolment.to_json())
     text = backup.files[backup.config]
-    return enrolment, moved(config, text, before=before, address=address)
+    return enrolment, update_rpc_address(config, text, old_address=old_address, address=address)
 
 
 def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
-    """Take a lost vault, or the lost secret that opens it, from a backup of the same node.
+    """Restore a lost vault, or its lost secret, from a backup of the same node.
 
-    Existing files stay. Raises the errors of `read_backup`, IdentityInvalid if neither is lost or
-    if they do not fit each other, StoreInUse while the node runs, Unavailable.
+    Existing files are never overwritten.
+
+    Raises:
+        BackupInvalid: See `read_backup`.
+        IdentityInvalid: Neither is lost, or the vault and the secret do not match.
+        StoreInUse: The node is running.
+        Unavailable: A file cannot be written.
     """
     data = config.path(config.node.data)
     if (data / "CURRENT").exists():
         with suppress(StoreCorrupt):
-            LevelStore(data).close()  # a running node has it open, and would not see the vault
+            LevelStore(data).close()  # fails if the node is running: it would not see the vault
     backup = read_backup(file, key)
     keys, spool = config.path(config.node.keys), config.path(config.node.spool)
     secret, vault = keys / "secret.key", spool / "vault"
     identity = identity_for_vault(backup.secret)
     if backup.department != config.node.department:
         raise IdentityInvalid(
-            f"this backup is of {backup.department}'s node, not of {config.node.department}'s",
-            remedy="Take a backup of this node.",
+            f"this backup belongs to {backup.department}, not to {config.node.department}",
+            remedy="Use a backup of this node.",
         )
     if vault.is_dir() and not any(vault.iterdir()):
         vault.rmdir()
     if secret.exists():
         if read_secret(secret) != backup.secret:
             raise IdentityInvalid(
-                f"the vault in this backup does not open with {secret}",
-                remedy="Take a backup of this node. If `concordat-node replace-identity` has drawn "
-                "this secret since then, move it elsewhere. Put the folder `vault.before-…` back "
-                f"as {vault}, and try again.",
+                f"the vault in this backup cannot be decrypted with {secret}",
+                remedy=(
+                    "Use a backup of this node. If `concordat-node replace-identity` generated "
+                    "this secret after the backup, move the secret elsewhere, rename "
+                    f"`vault.before-…` back to {vault}, and try again."
+                ),
             )
-        _check_free([vault], spool, outside=False)
-    made = [path for path in (vault, secret) if not path.exists()]
-    with _made_for_node(made, keys if keys.exists() else config.base):
+        _check_destinations([vault], spool, outside=False)
+    missing = [path for path in (vault, secret) if not path.exists()]
+    with _creating_paths(missing, keys if keys.exists() else config.base):
         if not vault.exists():
-            _write_vault(file, key, spool)
-        _prove(vault, identity)
+            _extract_vault(file, key, spool)
+        _verify_vault(vault, identity)
         if not secret.exists():
             private_folder(keys)
             write_secret(secret, backup.secret)
@@ -597,68 +638,69 @@ def restore_vault(file: BinaryIO, key: RecoveryKey, config: Config) -> Backup:
 
 
 @contextmanager
-def _made_for_node(paths: Iterable[Path], folder: Path) -> Iterator[None]:
-    """Let the context make these paths. On failure nothing of them stays.
+def _creating_paths(paths: Iterable[Path], directory: Path) -> Iterator[None]:
+    """Remove `paths` if the block that creates them fails, and set their owner if it succeeds.
 
-    If root makes them, the owner of the node's folder gets them, also those outside it, with the
-    folders that are made for them. Raises Unavailable.
+    When run as root, the paths and their new parent directories get the owner of `directory`, even
+    if they are outside it.
     """
     with ExitStack() as undo:
-        new = {_highest_missing(path) for path in paths}
-        for path in new:
+        roots = {_topmost_missing(path) for path in paths}
+        for path in roots:
             undo.callback(_remove, path)
         yield
         try:
-            for top in filter(Path.exists, new):
+            for top in filter(Path.exists, roots):
                 for path in (top, *top.rglob("*")):
-                    give_owner(path, like=folder)
+                    give_owner(path, like=directory)
         except OSError as error:
             raise unavailable(error) from None
         undo.pop_all()
 
 
-def _highest_missing(path: Path) -> Path:
-    """Return the path, or the highest folder above it that is missing, too."""
+def _topmost_missing(path: Path) -> Path:
+    """Return the topmost missing ancestor of `path`, or `path` itself if its parent exists."""
     while not path.parent.exists():
         path = path.parent
     return path
 
 
-def _config_of(backup: Backup, folder: Path) -> Config:
-    """Read the configuration in a backup as if it was in `folder` already."""
-    with TemporaryDirectory() as read:
-        path = Path(read, Path(backup.config).name)
+def _load_backup_config(backup: Backup, directory: Path) -> Config:
+    """Load the backup's configuration as if it were already in `directory`."""
+    with TemporaryDirectory() as temporary:
+        path = Path(temporary, Path(backup.config).name)
         path.write_bytes(backup.files.get(backup.config, b""))
-        return replace(load_config(path), file=folder / path.name)
+        return replace(load_config(path), file=directory / path.name)
 
 
-def _check_free(paths: Iterable[Path], folder: Path, *, outside: bool) -> None:
-    """Check that nothing is where a backup is to be restored. Raises IdentityInvalid."""
+def _check_destinations(paths: Iterable[Path], directory: Path, *, outside: bool) -> None:
+    """Raise IdentityInvalid if a path already exists or is not allowed to be written."""
     for path in paths:
-        if not outside and not path.is_relative_to(folder):
+        if not outside and not path.is_relative_to(directory):
             raise IdentityInvalid(
-                f"the configuration in the backup keeps {path}, outside {folder}",
-                remedy="Add --outside if that is the right place on this machine.",
+                f"the configuration in the backup uses {path}, which is outside {directory}",
+                remedy="Add --outside if that is the correct location on this machine.",
             )
         if path.exists():
             raise IdentityInvalid(
-                f"{path} is there already",
-                remedy="Nothing is overwritten: choose another folder, or move it elsewhere.",
+                f"{path} already exists",
+                remedy=(
+                    "Nothing is overwritten. Choose another directory, or move that path elsewhere."
+                ),
             )
 
 
-def _write_vault(file: BinaryIO, key: RecoveryKey, spool: Path) -> None:
-    """Write the vault of a backup. Raises Unavailable."""
-    folder = spool / "vault"
-    private_folder(folder)
+def _extract_vault(file: BinaryIO, key: RecoveryKey, spool: Path) -> None:
+    directory = spool / "vault"
+    private_folder(directory)
     try:
-        with closing(_parts(file, key)) as members:
+        with closing(_iter_members(file, key)) as members:
             for name, part in members:
-                if name.startswith(_VAULT):
-                    with replaced(folder / Path(name).name, mode=0o600) as target:
+                if name.startswith(_VAULT_PREFIX):
+                    with replaced(directory / Path(name).name, mode=0o600) as target:
                         shutil.copyfileobj(part, target)
     except OSError as error:
-        raise unavailable(error, folder) from None
+        raise unavailable(error, directory) from None
 
 
 def _remove(path: Path) -> None:

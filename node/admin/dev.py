@@ -1,9 +1,9 @@
-"""`concordat-node dev`: a consortium of three departments in one process, to try everything out.
+"""`concordat-node dev`: a development consortium of three departments in one process.
 
-The city's registry offers its residents, and a policy approves small requests for them. The service
-desk has a grant. The tax office offers companies, and a person decides about requests. Each has an
-address of its own and a token of each role. The command prints a line for each thing to try. SIGHUP
-reloads all three.
+The registry publishes a dataset of residents, with a policy that approves small requests
+automatically. The service desk holds a grant for it. The tax office publishes a dataset of
+companies, whose requests a steward approves manually. Each department has its own HTTP port and one
+token per role.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ import click
 import structlog
 
 from contracts.catalogue import DatasetOffer, Description, Field
-from contracts.grants import GrantApprove, GrantRequest, parse_grant, standing
+from contracts.grants import GrantApprove, GrantRequest, check_grant_valid, parse_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
 from ledger import store_keys
@@ -42,9 +42,9 @@ from node.errors import ConfigInvalid, Unavailable
 from node.replica import ports
 from node.roles import ROLES
 from node.server.http_server import AppServer
-from node.server.main import listen
-from node.server.reload import reloading
-from node.server.wiring import running
+from node.server.main import bind_http_socket
+from node.server.reload import hot_reload
+from node.server.wiring import run_node
 from node.system.files import write_whole
 from node.tasks.department import Department
 
@@ -57,108 +57,113 @@ _PEOPLE = [
 ]
 
 
-NAMES = ("registry", "service-desk", "tax-office")
+DEPARTMENTS = ("registry", "service-desk", "tax-office")
 
-PLACES = (4, 0, 5)
-"""Offset of each department's HTTP port from the given one. The ports for peers lie between."""
+PORT_OFFSETS = (4, 0, 5)
+"""Offset of each department's HTTP port from the base port. Peer ports use the gap."""
 
 _DISTRICTS = ("Harbour", "Hill", "Old Town", "Riverside")
 
-_FEW = (
+_SMALL_REQUESTS_POLICY = (
     b'@id("few-rows") permit(principal, action, resource) '
     b"when { context.rows_max > 0 && context.rows_max <= 100 };"
 )
-"""The registry's policy: a request for at most 100 rows is approved, others wait for a steward."""
+"""The registry's policy: requests for up to 100 rows are approved, others wait for a steward."""
 
 
-async def run_dev(folder: Path | None, *, http_listen: str) -> None:
-    """Run the consortium until SIGTERM or SIGINT. Without a folder, its data is then deleted.
+async def run_dev(directory: Path | None, *, http_listen: str) -> None:
+    """Run the consortium until SIGTERM or SIGINT. Without `directory`, its data is temporary.
 
-    Raises ConfigInvalid if the folder holds something else, Unavailable if a port is taken.
+    Raises:
+        ConfigInvalid: The directory contains something else.
+        Unavailable: A port is in use.
     """
-    addresses = _addresses(http_listen)
+    addresses = _http_addresses(http_listen)
     with ExitStack() as bound, tempfile.TemporaryDirectory(prefix="concordat-dev-") as temporary:
-        listeners = [bound.enter_context(_listen(address)) for address in addresses]
-        base = folder or Path(temporary)
-        if not (base / NAMES[0]).exists():
-            _found(base, NAMES, http_listen)
-            _fill(base)
-        if not (base / NAMES[-1] / "companies.db").exists():
+        listeners = [bound.enter_context(_bind(address)) for address in addresses]
+        base = directory or Path(temporary)
+        if not (base / DEPARTMENTS[0]).exists():
+            _create_consortium(base, DEPARTMENTS, http_listen)
+            _add_sample_rows(base)
+        if not (base / DEPARTMENTS[-1] / "companies.db").exists():
             raise ConfigInvalid(
-                f"{base} holds no consortium of {', '.join(NAMES)}",
-                remedy="Give an empty folder, or one that does not exist.",
+                f"{base} does not contain a consortium of {', '.join(DEPARTMENTS)}",
+                remedy="Use an empty or new directory.",
             )
-        hang_ups = [asyncio.Event() for _ in NAMES]
-        _obey_signals(hang_ups)
+        sighup_events = [asyncio.Event() for _ in DEPARTMENTS]
+        _install_signal_handlers(sighup_events)
         async with AsyncExitStack() as stack:
-            services = []
-            for name, hang_up in zip(NAMES, hang_ups, strict=True):
+            departments = []
+            for name, sighup in zip(DEPARTMENTS, sighup_events, strict=True):
                 structlog.contextvars.bind_contextvars(department=name)
                 _write_tokens(base / name)
                 config = load_config(base / name / "node.toml")
-                service = await stack.enter_async_context(running(config))
-                await stack.enter_async_context(reloading(service, AppCertificate(config), hang_up))
-                services.append(service)
-            grant_id = await _sample(services[:2])
-            await _offer_more(*services)
-            await _elected(services)
+                department = await stack.enter_async_context(run_node(config))
+                await stack.enter_async_context(
+                    hot_reload(department, AppCertificate(config), sighup)
+                )
+                departments.append(department)
+            grant_id = await _set_up_sample_grant(departments[:2])
+            await _publish_policy_and_companies(*departments)
+            await _wait_for_leader(departments)
             servers = []
-            for service, listener in zip(services, listeners, strict=True):
-                listener.listen()  # connections are served in a moment
-                servers.append(AppServer(service, listener))
-            _explain(base.resolve(), dict(zip(NAMES, addresses, strict=True)), grant_id)
+            for department, listener in zip(departments, listeners, strict=True):
+                listener.listen()  # queues connections until the server starts
+                servers.append(AppServer(department, listener))
+            _print_instructions(
+                base.resolve(), dict(zip(DEPARTMENTS, addresses, strict=True)), grant_id
+            )
             try:
                 await asyncio.gather(*(server.serve() for server in servers))
             finally:
-                for service in services:
-                    service.node.events.stop()
+                for department in departments:
+                    department.node.events.stop()
 
 
-async def _elected(services: Sequence[Department]) -> None:
-    """Wait until there is a leader: after a restart nothing was written that waited for one."""
+async def _wait_for_leader(departments: Sequence[Department]) -> None:
+    """Wait for a leader. After a restart, no write has been made that would have waited for one."""
     with suppress(TimeoutError):
         async with asyncio.timeout(30):
-            for service in services:
-                while service.health.obstacle() is not None:
+            for department in departments:
+                while department.health.obstacle() is not None:
                     await asyncio.sleep(0.05)
 
 
-def _addresses(http_listen: str) -> list[str]:
-    """Return the address for apps of each department."""
+def _http_addresses(http_listen: str) -> list[str]:
+    """Return each department's HTTP address."""
     host, _, port = http_listen.rpartition(":")
-    return [f"{host}:{int(port) + place}" for place in PLACES]
+    return [f"{host}:{int(port) + offset}" for offset in PORT_OFFSETS]
 
 
-def _listen(address: str) -> socket.socket:
-    """Bind a socket for apps. Raises Unavailable."""
+def _bind(address: str) -> socket.socket:
     try:
-        return listen(address)
+        return bind_http_socket(address)
     except Unavailable as error:
-        remedy = "If another consortium runs there, try `--http-listen 127.0.0.1:9400`."
+        remedy = "If another consortium uses that port, try `--http-listen 127.0.0.1:9400`."
         raise Unavailable(str(error), remedy=remedy) from None
 
 
-def _obey_signals(hang_ups: list[asyncio.Event]) -> None:
-    """End every node on SIGTERM and SIGINT, and reload them on SIGHUP.
+def _install_signal_handlers(sighup_events: list[asyncio.Event]) -> None:
+    """Stop all nodes on SIGTERM or SIGINT, and reload them on SIGHUP.
 
-    End them as well if SIGHUP came because their terminal was closed.
+    A SIGHUP caused by closing the terminal stops them instead.
     """
-    running = asyncio.current_task()
-    assert running is not None
+    main_task = asyncio.current_task()
+    assert main_task is not None
     in_terminal = signal.getsignal(signal.SIGHUP) != signal.SIG_IGN and _has_terminal()
 
     def reload() -> None:
         if in_terminal and not _has_terminal():
-            running.cancel()
+            main_task.cancel()
             return
-        click.echo("each department reloads its node.toml; a line below names what it cannot use")
-        for each in hang_ups:
-            each.set()
+        click.echo("each department reloads its node.toml; any errors are logged below")
+        for event in sighup_events:
+            event.set()
 
     loop = asyncio.get_running_loop()
     loop.add_signal_handler(signal.SIGHUP, reload)
     for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, running.cancel)
+        loop.add_signal_handler(number, main_task.cancel)
 
 
 def _has_terminal() -> bool:
@@ -169,10 +174,10 @@ def _has_terminal() -> bool:
         return False
 
 
-def _fill(base: Path) -> None:
-    """Add more people, and the tax office's companies. They are the same each time."""
+def _add_sample_rows(base: Path) -> None:
+    """Add deterministic sample rows: more residents, and the tax office's companies."""
     first, last = ("Dora", "Emil", "Fay", "Gus", "Hana"), ("Sample", "Specimen", "Test", "Mock")
-    with closing(sqlite3.connect(base / NAMES[0] / "residents.db")) as database, database:
+    with closing(sqlite3.connect(base / DEPARTMENTS[0] / "residents.db")) as database, database:
         database.executemany(
             "INSERT INTO residents VALUES (?, ?, ?, ?)",
             [
@@ -185,7 +190,7 @@ def _fill(base: Path) -> None:
                 for number in range(4, 204)
             ],
         )
-    with closing(sqlite3.connect(base / NAMES[2] / "companies.db")) as database, database:
+    with closing(sqlite3.connect(base / DEPARTMENTS[2] / "companies.db")) as database, database:
         database.execute("CREATE TABLE companies (number, name, district, employees INTEGER)")
         database.executemany(
             "INSERT INTO companies VALUES (?, ?, ?, ?)",
@@ -194,16 +199,24 @@ def _fill(base: Path) -> None:
                 for number in range(1, 61)
             ],
         )
-    with (base / NAMES[2] / "node.toml").open("a", encoding="utf-8") as file:
+    with (base / DEPARTMENTS[2] / "node.toml").open("a", encoding="utf-8") as file:
         file.write(
             '\n[sources.companies]\nkind = "sql"\ndataset = "companies"\n'
             'url = "sqlite:///companies.db"\ntable = "companies"\n'
         )
 
 
-async def _offer_more(registry: Department, _: Department, tax_office: Department) -> None:
-    """Publish a policy that approves by itself, and a dataset whose requests wait for a person."""
-    await _put(registry, "policy.publish", PolicyPublish("residents"), "policy", document=_FEW)
+async def _publish_policy_and_companies(
+    registry: Department, _: Department, tax_office: Department
+) -> None:
+    """Publish the registry's auto-approval policy and the tax office's dataset."""
+    await _submit(
+        registry,
+        "policy.publish",
+        PolicyPublish("residents"),
+        "policy",
+        document=_SMALL_REQUESTS_POLICY,
+    )
     description = Description(
         title="Companies",
         description="Made-up companies by district.",
@@ -216,23 +229,23 @@ async def _offer_more(registry: Department, _: Department, tax_office: Departmen
         subject_field=None,
     )
     offer = DatasetOffer("companies", "public", "open", True)
-    await _put(tax_office, "dataset.publish", offer, "companies", document=encode(description))
+    await _submit(tax_office, "dataset.publish", offer, "companies", document=encode(description))
 
 
-def _found(
+def _create_consortium(
     base: Path,
     names: tuple[str, ...],
     http_listen: str,
     *,
     settings: tuple[Setting, ...] = (),
 ) -> None:
-    """Make keys, genesis and configuration of the departments, and the registry's source.
+    """Create the departments' keys, genesis and configurations, and the registry's source.
 
-    Only the departments in NAMES get an address for apps. Any others cannot serve HTTP.
+    Only the departments in `DEPARTMENTS` get their own HTTP address. Any others cannot serve HTTP.
     """
     base.mkdir(parents=True, exist_ok=True)
     port = int(http_listen.rpartition(":")[2])
-    addresses = dict(zip(NAMES, _addresses(http_listen), strict=True))
+    addresses = dict(zip(DEPARTMENTS, _http_addresses(http_listen), strict=True))
     enrolments = [
         init_node(
             base / name,
@@ -271,12 +284,12 @@ def _found(
         )
 
 
-async def _sample(services: list[Department]) -> str:
-    """Publish a dataset. Returns the id of a grant that lets exchanges through.
+async def _set_up_sample_grant(departments: list[Department]) -> str:
+    """Publish the residents dataset, and return the id of a valid grant for it.
 
-    It is the grant of the last start if that still does.
+    The grant from the previous run is reused if it is still valid.
     """
-    registry, desk = services
+    registry, desk = departments
     description = Description(
         title="Residents",
         description="Clearly synthetic people.",
@@ -289,9 +302,9 @@ async def _sample(services: list[Department]) -> str:
         subject_field="id_number",
     )
     offer = DatasetOffer("residents", "personal", "conditional", True)
-    await _put(registry, "dataset.publish", offer, "dataset", document=encode(description))
+    await _submit(registry, "dataset.publish", offer, "dataset", document=encode(description))
     now_ms = time.time_ns() // 1_000_000
-    wanted = GrantRequest(
+    request = GrantRequest(
         provider=registry.node.department,
         dataset="residents",
         fields=("id_number", "name", "registered"),
@@ -304,95 +317,104 @@ async def _sample(services: list[Department]) -> str:
         limits=Limits(),
         onward=False,
     )
-    grant_id = _standing(desk, wanted)
+    grant_id = _find_valid_grant(desk, request)
     if grant_id is None:
-        grant_id = await _put(desk, "grant.request", wanted, None)
-        await _put(registry, "grant.approve", GrantApprove(grant_id), None)
+        grant_id = await _submit(desk, "grant.request", request, None)
+        await _submit(registry, "grant.approve", GrantApprove(grant_id), None)
     return grant_id.hex()
 
 
-def _standing(desk: Department, wanted: GrantRequest) -> bytes | None:
-    """Return the id of the desk's grant of the same data that lets exchanges through, or None."""
+def _find_valid_grant(desk: Department, request: GrantRequest) -> bytes | None:
+    """Return the id of the service desk's valid grant for the same data, or None."""
     view, now_ms = desk.node.view(), desk.node.ledger_clock.now_ms()
     prefix = store_keys.STATE_VALUE + b"grant/"
     for _, value in view.reader.scan(prefix, prefix + b"\xff"):
-        known = parse_grant(value)
-        if known.consumer == desk.node.department and _data(known.request) == _data(wanted):
-            refusal = standing(view, known, time_ms=now_ms)
-            if refusal is None or refusal.code == "dataset-withdrawn":  # a new one is refused
-                return known.grant_id
+        grant = parse_grant(value)
+        if grant.consumer == desk.node.department and _request_scope(
+            grant.request
+        ) == _request_scope(request):
+            refusal = check_grant_valid(view, grant, time_ms=now_ms)
+            if refusal is None or refusal.code == "dataset-withdrawn":  # a new request would fail
+                return grant.grant_id
     return None
 
 
-def _data(asked: GrantRequest) -> tuple[object, ...]:
-    return asked.provider, asked.dataset, asked.fields, asked.purpose, asked.limits
+def _request_scope(request: GrantRequest) -> tuple[object, ...]:
+    return request.provider, request.dataset, request.fields, request.purpose, request.limits
 
 
-async def _put(
-    service: Department, kind: str, body: Format, key: str | None, *, document: bytes | None = None
+async def _submit(
+    department: Department,
+    kind: str,
+    body: Format,
+    idempotency_key: str | None,
+    *,
+    document: bytes | None = None,
 ) -> bytes:
-    """Write a record. key: the same one is written only once, even over restarts."""
+    """Submit a record and return its id. The idempotency key also applies across restarts."""
     draft = UnsignedRecord(kind=kind, body=body, actor="developer", document=document)
-    record = service.author.build(draft, idempotency=None if key is None else ("developer", key))
-    outcome = await service.node.submit(record.to_bytes(), wait="certified", timeout_s=30.0)
+    record = department.signer.build(
+        draft, idempotency=None if idempotency_key is None else ("developer", idempotency_key)
+    )
+    outcome = await department.node.submit(record.to_bytes(), wait="certified", timeout_s=30.0)
     if not isinstance(outcome, ports.Accepted):
         raise Unavailable(
-            f"the sample could not be written: {outcome}", remedy="Start in an empty folder."
+            f"could not write the sample data: {outcome}", remedy="Use an empty directory."
         )
     return record.record_id
 
 
-def _secret(department: str, role: str) -> str:
-    """Return a token that stays the same for apps. Anybody can guess it: all data is made up."""
+def _dev_token(department: str, role: str) -> str:
+    """Return a fixed token. It is easy to guess, which is acceptable for synthetic data."""
     return f"{PREFIX}dev-{department}-{role}"
 
 
-def _write_tokens(folder: Path) -> None:
-    """Write one token of each role."""
+def _write_tokens(directory: Path) -> None:
+    """Write one token per role."""
     until_ms = time.time_ns() // 1_000_000 + YEAR_MS
     entries = [
         {
             "name": f"developer-{role}",
             "role": role,
-            "sha256": sha256(_secret(folder.name, role).encode()).hexdigest(),
+            "sha256": sha256(_dev_token(directory.name, role).encode()).hexdigest(),
             "expires_at_ms": until_ms,
             "datasets": [],
         }
         for role in ROLES
     ]
-    write_whole(folder / "tokens.json", json.dumps(entries).encode(), mode=0o600)
+    write_whole(directory / "tokens.json", json.dumps(entries).encode(), mode=0o600)
 
 
-def _explain(base: Path, addresses: dict[str, str], grant_id: str) -> None:
-    """Print addresses, tokens, and a line for each thing to try."""
+def _print_instructions(base: Path, addresses: dict[str, str], grant_id: str) -> None:
+    """Print the URLs, the tokens and example commands."""
     urls = {name: f"http://{address}" for name, address in addresses.items()}
-    desk, app = urls["service-desk"], _secret("service-desk", "app")
+    desk, app_token = urls["service-desk"], _dev_token("service-desk", "app")
     scripts = sysconfig.get_path("scripts")
     program = shlex.quote(str(Path(scripts) / "concordat"))
     genesis = shlex.quote(str(base / "service-desk" / "genesis.json"))
-    steward = _secret("tax-office", "steward")
+    steward = _dev_token("tax-office", "steward")
     click.echo(f"open {urls['tax-office']}/console in a browser, and sign in with {steward}")
     click.echo(f"ready {desk}")
     click.echo(f"grant {grant_id} (the service desk may read registry/residents)")
-    click.echo("\nfor an app of the service desk:")
-    click.echo(f"  export URL={desk} TOKEN={app}")
+    click.echo("\nfor an application of the service desk:")
+    click.echo(f"  export URL={desk} TOKEN={app_token}")
     click.echo(f"  export GRANT={grant_id}")
     click.echo(f"  export GENESIS={genesis}")
     click.echo(f"\nyour own data: edit {base}/DEPARTMENT/node.toml, then: kill -HUP {os.getpid()}")
-    click.echo("\ndepartments, with tokens that are the same after each start:")
+    click.echo("\ndepartments and their tokens, which stay the same across restarts:")
     for name, url in urls.items():
-        click.echo(f"  {name:13} {url}  {_secret(name, 'steward')}")
+        click.echo(f"  {name:13} {url}  {_dev_token(name, 'steward')}")
     others = ", ".join(role for role in ROLES if role != "steward")
-    click.echo(f"  for another role, replace steward by one of: {others}")
+    click.echo(f"  for another role, replace steward with one of: {others}")
     click.echo("\nfor short commands as the tax office's steward:")
     click.echo(f'  export PATH={shlex.quote(scripts)}:"$PATH"')
     click.echo(f"  export CONCORDAT_URL={urls['tax-office']} CONCORDAT_TOKEN={steward}")
     purpose = "--purpose dpv:ResearchAndDevelopment"
-    asked = f"{purpose} --legal-basis dpv:Consent"
+    justification = f"{purpose} --legal-basis dpv:Consent"
 
-    def command(words: str, department: str) -> str:
-        token = _secret(department, "steward")
-        return f"{program} {words} --url {urls[department]} --token {token}"
+    def command(arguments: str, department: str) -> str:
+        token = _dev_token(department, "steward")
+        return f"{program} {arguments} --url {urls[department]} --token {token}"
 
     body = {
         "grant_id": grant_id,
@@ -400,32 +422,33 @@ def _explain(base: Path, addresses: dict[str, str], grant_id: str) -> None:
         "case": "A-1",
         "query": {"where": {"id_number": "SYN-0001"}},
     }
-    lines = {
+    examples = {
         "get data under the grant": f"curl -s {desk}/v1/exchanges -H 'Authorization: Bearer "
-        f"{app}' \\\n    -H 'Content-Type: application/json' -d '{json.dumps(body)}'",
-        "prove the whole ledger, as an auditor": f"{program} audit verify {desk} --genesis "
-        f"{genesis} --token {_secret('service-desk', 'auditor')}",
-        "ask for another purpose: refused, and on the ledger": command(
+        f"{app_token}' \\\n    -H 'Content-Type: application/json' -d '{json.dumps(body)}'",
+        "verify the whole ledger, as an auditor": f"{program} audit verify {desk} --genesis "
+        f"{genesis} --token {_dev_token('service-desk', 'auditor')}",
+        "use another purpose: denied, and logged on the ledger": command(
             f"exchange get {grant_id[:16]} --purpose dpv:Marketing --case A-2 --where "
             "id_number=SYN-0001",
             "service-desk",
         ),
-        "find it by its case": command("exchange find A-1", "service-desk"),
-        "ask for at most 100 rows: the registry's policy approves": command(
-            f"grant request registry/residents --field name --rows-max 100 {asked}", "tax-office"
+        "find an exchange by its case": command("exchange find A-1", "service-desk"),
+        "request up to 100 rows: the registry's policy approves": command(
+            f"grant request registry/residents --field name --rows-max 100 {justification}",
+            "tax-office",
         ),
-        "ask for companies: the tax office has to decide": command(
-            f"grant request tax-office/companies --field name --field district {asked}",
+        "request companies: the tax office has to decide": command(
+            f"grant request tax-office/companies --field name --field district {justification}",
             "service-desk",
         ),
-        "see what waits for the tax office, then approve or refuse": command(
+        "list the requests that await the tax office": command(
             "grant list --waits-for me", "tax-office"
         ),
         "approve it, with the id from that list": command("grant approve LISTED_ID", "tax-office"),
-        "end the first grant: nothing more goes out": command(
+        "revoke the first grant: no more data is released": command(
             f"grant revoke {grant_id[:16]} --reason enough", "registry"
         ),
     }
     click.echo("\ntry:")
-    for title, line in lines.items():
+    for title, line in examples.items():
         click.echo(f"  # {title}\n  {line}")

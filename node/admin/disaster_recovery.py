@@ -1,10 +1,11 @@
-"""Continuation of a ledger whose voters are lost, or whose departments are too few to decide.
+"""Disaster recovery: starts a successor ledger when too few voters or departments remain.
 
-    draft ── sign, at each department, until more than half have ── move, at each node
+One department calls `draft_genesis`. Departments then `sign` it until more than half have, and each
+node calls `migrate`. The rules are in `contracts.successor_ledger`.
 
-`contracts.successor_ledger` has the rules. A node moves by executing its own blocks again, into a
-new store that ends at the block that the new genesis names. So blocks that were never certified are
-left out, and nothing has to be believed. The old store is set aside as evidence.
+A node migrates by replaying its own blocks into a new store, up to the block that the new genesis
+references. Uncertified blocks are thereby dropped, and no state is taken on trust. The old store is
+kept as evidence.
 """
 
 import time
@@ -13,16 +14,16 @@ from contextlib import closing
 from pathlib import Path
 from shutil import rmtree
 
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from audit.sources.open import open_ledger
-from audit.verify.segment_reader import judged_segments
-from audit.verify.segments import reread
-from audit.verify.verifier import Unreadable
-from audit.verify.workers import Cores
-from contracts.consortium import departments_in_force, member, node, step_between
+from audit.verify.segment_reader import verify_segments
+from audit.verify.segments import parse_verified_leaves
+from audit.verify.verifier import SourceUnreadable
+from audit.verify.workers import LocalWorkerPool
+from contracts.consortium import config_change_between, get_active_departments, get_member, get_node
 from contracts.state import View
 from contracts.state_machine import Candidate
-from contracts.successor_ledger import check_end, continuing_genesis
+from contracts.successor_ledger import build_successor_genesis, check_predecessor_end
 from ledger import store_keys
 from ledger.blocks import BlockHeader, Entry
 from ledger.checkpoints import Certificate, parse_certificate, required_sets
@@ -33,8 +34,8 @@ from ledger.signatures import Signer
 from ledger.types import Height, NodeId
 from node.admin.init import enrol
 from node.admin.recovery_key import RecoveryKey
-from node.admin.replace_identity import described, proposal_for, put_aside
-from node.config import Config, load_guest
+from node.admin.replace_identity import admission_proposal, find_title_and_address, move_aside
+from node.config import Config, load_hosted_config
 from node.credentials.identity import enrolment_path, load_genesis, load_identity, read_secret
 from node.errors import ConfigInvalid, Unavailable
 from node.replica import ports
@@ -49,79 +50,93 @@ from node.system.files import sync_folder, write_whole
 _SETTINGS = ReplicaSettings()
 
 
-def draft(config: Config, *, suspended: Sequence[str]) -> GenesisFile:
-    """Make the unsigned genesis of a ledger that continues this node's, which has to be stopped.
+def draft_genesis(config: Config, *, suspended: Sequence[str]) -> GenesisFile:
+    """Create the unsigned genesis of a successor to this node's ledger. The node must be stopped.
 
-    suspended: departments whose nodes are lost. Of the others' nodes as many vote as did before.
-    Raises NodeError or LedgerError.
+    The successor has as many voters as the old ledger, chosen from the remaining departments.
+
+    Args:
+        suspended: The departments whose nodes are lost.
+
+    Raises:
+        NodeError: The store is unusable or has no certified block, or `suspended` is invalid.
+        LedgerError: The ledger cannot be replayed.
     """
     if config.node.department in suspended:
         raise ConfigInvalid(
-            f"this is a node of {config.node.department}, so it is not lost",
-            remedy="Let --suspend name the departments whose nodes are lost.",
+            f"this node belongs to {config.node.department}, so that department is not lost",
+            remedy="Use --suspend only for departments whose nodes are lost.",
         )
-    before = load_genesis(config.path(config.node.genesis))
+    predecessor = load_genesis(config.path(config.node.genesis))
     data = config.path(config.node.data)
     with closing(LevelStore(data)) as store:
         certificate = newest_certificate(store)
-        if certificate is None or certificate.ledger_id != before.ledger_id:
+        if certificate is None or certificate.ledger_id != predecessor.ledger_id:
             raise ConfigInvalid(
                 "no block of this ledger is certified", remedy="Found a new ledger instead."
             )
-        copy = _Copy(_next_to(data), store)
+        replayer = _Replayer(_staging_path(data), store)
         try:
-            chain = copy.up_to(before, certificate)
-            return continuing_genesis(
-                before,
+            chain = replayer.replay_to(predecessor, certificate)
+            return build_successor_genesis(
+                predecessor,
                 chain.view,
                 certificate,
-                voters=new_voters(chain.view, chain.tip.voters.voters, suspended),
+                voters=choose_voters(chain.view, chain.tip.voters.voters, suspended),
                 suspended=suspended,
                 created_ms=time.time_ns() // 1_000_000,
             )
         finally:
-            copy.store.close()
+            replayer.store.close()
 
 
-def new_voters(view: View, before: Sequence[NodeId], suspended: Sequence[str]) -> list[NodeId]:
-    """Choose as many voters as before: those that are left, then the first node of each department.
+def choose_voters(
+    view: View, old_voters: Sequence[NodeId], suspended: Sequence[str]
+) -> list[NodeId]:
+    """Choose as many voters as old_voters: surviving voters first, then each department's first
+    node.
 
-    Raises ConfigInvalid if a name in `suspended` is no department in force.
+    Raises:
+        ConfigInvalid: A name in `suspended` is not an active department.
     """
-    in_force = departments_in_force(view)
+    active = get_active_departments(view)
     for name in suspended:
-        if name not in in_force:
+        if name not in active:
             raise ConfigInvalid(
-                f"{name} is no department in force", remedy=f"These are: {', '.join(in_force)}."
+                f"{name} is not an active department", remedy=f"Choose from: {', '.join(active)}."
             )
-    owners = [member(view, name) for name in in_force if name not in suspended]
-    left = [
-        (node_id not in before, place, node_id)
+    owners = [get_member(view, name) for name in active if name not in suspended]
+    candidates = [
+        (node_id not in old_voters, index, node_id)
         for owner in owners
         if owner is not None
-        for place, node_id in enumerate(owner.nodes)
+        for index, node_id in enumerate(owner.nodes)
     ]
-    return [node_id for _, _, node_id in sorted(left)[: len(before)]]
+    return [node_id for _, _, node_id in sorted(candidates)[: len(old_voters)]]
 
 
-def read_files(paths: Sequence[Path]) -> GenesisFile:
-    """Read copies of one genesis, and join their signatures.
+def merge_genesis_files(paths: Sequence[Path]) -> GenesisFile:
+    """Read several copies of one successor genesis, and merge their signatures.
 
-    Raises ConfigInvalid if it does not continue a ledger, or a LedgerError.
+    Raises:
+        ConfigInvalid: The genesis has no predecessor.
+        LedgerError: The files are malformed or differ.
     """
     first, *others = [parse_genesis_file(path.read_bytes()) for path in paths]
-    if first.before is None:
+    if first.predecessor is None:
         raise ConfigInvalid(
-            f"{paths[0]} founds a ledger that does not continue another one",
-            remedy="Without a file, `concordat-node continue` makes the right one.",
+            f"{paths[0]} is not the genesis of a successor ledger",
+            remedy="Run `concordat-node recover-ledger` without a file to create one.",
         )
     return first.merged(others)
 
 
 def sign(config: Config, file: GenesisFile) -> GenesisFile:
-    """Add the signature of this node's department. The node has to be stopped.
+    """Add the signature of this node's department. The node must be stopped.
 
-    Raises ConfigInvalid if this node has a later certificate than the file, or a LedgerError.
+    Raises:
+        ConfigInvalid: This node has a later certificate than the genesis.
+        LedgerError: The signature cannot be added.
     """
     data = config.path(config.node.data)
     if data.exists():
@@ -129,29 +144,33 @@ def sign(config: Config, file: GenesisFile) -> GenesisFile:
             newest = newest_certificate(store)
         if newest is not None and newest.height > file.genesis.height:
             raise ConfigInvalid(
-                f"the file continues the ledger from height {file.genesis.height}, and this node "
-                f"knows that block {newest.height} is certified, too",
-                remedy="Make the file here: `concordat-node continue` without a file.",
+                f"the file continues the ledger from height {file.genesis.height}, but this node "
+                f"has a certificate for block {newest.height}",
+                remedy=(
+                    "Create the file on this node: `concordat-node recover-ledger` without a file."
+                ),
             )
     signer = Signer(read_secret(config.path(config.node.keys) / "record.key"))
     return file.merged([file.signed(config.node.department, signer)])
 
 
-def keep(path: Path, file: GenesisFile) -> GenesisFile:
-    """Write a file that a department has signed. Signatures that are there on a copy stay.
+def save_signed(path: Path, file: GenesisFile) -> GenesisFile:
+    """Write a signed genesis, keeping the signatures of any copy at `path`, and return it.
 
-    Returns what it wrote. Raises SignedAnother if the department has signed another one before.
+    Raises:
+        SignedAnother: The department has already signed a different genesis.
     """
     if path.exists():
-        file = file.joined(parse_genesis_file(path.read_bytes()), str(path))
+        file = file.merged_with_stored(parse_genesis_file(path.read_bytes()), str(path))
     write_whole(path, file.to_json())
     return file
 
 
 def sign_with_recovery_key(file: GenesisFile, key: RecoveryKey) -> tuple[str, GenesisFile]:
-    """Add the signature of the department that has this recovery key. Returns its name, too.
+    """Sign for the department that owns the recovery key, and return its name and the result.
 
-    Raises ConfigInvalid if no department in the file has it.
+    Raises:
+        ConfigInvalid: The key belongs to no department in the genesis.
     """
     public_key = key.signer.public_key
     for entry in file.genesis.departments:
@@ -159,76 +178,90 @@ def sign_with_recovery_key(file: GenesisFile, key: RecoveryKey) -> tuple[str, Ge
             return entry.department, file.merged([file.signed(entry.department, key.signer)])
     raise ConfigInvalid(
         "no department in this file has this recovery key",
-        remedy="Take the newest paper of your department.",
+        remedy="Use your department's most recent recovery key.",
     )
 
 
-def move(
+def migrate(
     config: Config, genesis: GenesisFile, *, source: str | None = None, token: str | None = None
 ) -> tuple[Path, ...]:
-    """Let this node, which has to be stopped, go on in the ledger that `genesis` founds.
+    """Migrate this stopped node to the successor ledger. An interrupted migration is resumed.
 
-    source: a copy of the old ledger, or the URL of a node that has it, with an auditor's token for
-    it; by default this node's own store. Returns what it has set aside: the old store, and what was
-    made from blocks that the new ledger lacks. After an interruption, the next try continues.
-    Raises NodeError or LedgerError.
+    Args:
+        source: A copy of the old ledger, or the URL of a node that has it. Defaults to this node's
+            own store.
+        token: An auditor's token for that URL.
+
+    Returns:
+        The paths moved aside: the old store, and any data derived from blocks that the successor
+            does not include.
+
+    Raises:
+        NodeError: The genesis belongs to another ledger, or a store is unusable.
+        LedgerError: The genesis is invalid, or the old ledger cannot be replayed.
     """
     genesis.check()
-    present = load_genesis(config.path(config.node.genesis)).ledger_id
-    if present not in [file.ledger_id for file in genesis.lineage]:
+    current_id = load_genesis(config.path(config.node.genesis)).ledger_id
+    if current_id not in [file.ledger_id for file in genesis.lineage]:
         raise ConfigInvalid(
-            "the file continues another ledger than this node's",
+            "the file is not a successor of this node's ledger",
             remedy="Compare its fingerprint with another member by telephone.",
         )
     data = config.path(config.node.data)
-    folders = [*(load_guest(config, name) for name in config.guests), config]
-    made, name = _next_to(data), f"before-{genesis.ledger_id.hex()[:16]}"
+    configs = [
+        *(load_hosted_config(config, suffix) for suffix in config.hosted_departments),
+        config,
+    ]
+    staging, suffix = _staging_path(data), f"before-{genesis.ledger_id.hex()[:16]}"
     set_aside: tuple[Path, ...] = ()
-    if not _holds(data, genesis):
-        if not _holds(made, genesis):
+    if not _contains_ledger(data, genesis):
+        if not _contains_ledger(staging, genesis):
             if source is not None:
                 try:
                     with open_ledger(source, token) as opened:
-                        _found(made, opened, genesis)
-                except Unreadable as error:
+                        _build_successor_store(staging, opened, genesis)
+                except SourceUnreadable as error:
                     raise Unavailable(str(error), remedy=error.remedy) from None
             elif not data.exists():
-                raise _broken("it is not on this machine")
+                raise _predecessor_error("it is not on this machine")
             else:
                 with closing(LevelStore(data)) as store:
-                    _found(made, store, genesis)
-        if _goes_beyond(data, genesis):
-            for each in folders:
-                set_aside += _leave_made(each.path(each.node.spool), name)
-        set_aside += _leave(data, name)
+                    _build_successor_store(staging, store, genesis)
+        if _may_have_dropped_blocks(data, genesis):
+            for department_config in configs:
+                set_aside += _set_aside_derived_data(
+                    department_config.path(department_config.node.spool), suffix
+                )
+        set_aside += _retire_store(data, suffix)
         keys = config.path(config.node.keys)
         (keys / "watermark").unlink(missing_ok=True)
-        sync_folder(keys)  # beside an old watermark the new store would look outdated
-        made.rename(data)
-    for each in folders:
-        write_whole(each.path(each.node.genesis), genesis.to_json())
+        sync_folder(keys)  # with the old watermark, the new store would look rolled back
+        staging.rename(data)
+    for department_config in configs:
+        write_whole(department_config.path(department_config.node.genesis), genesis.to_json())
     return set_aside
 
 
 def enrol_again(config: Config, genesis: GenesisFile) -> tuple[str, EnrolmentFile] | None:
-    """Enrol a moved node for the new ledger, if it was enrolled for the old one and not admitted.
+    """Re-enrol a migrated node that had enrolled for the old ledger but was not yet admitted.
 
-    Returns what to propose (`renewal.proposal_for`) with the enrolment, or None if there is nothing
-    to propose. Raises NodeError or LedgerError.
+    Returns:
+        The proposal (see `admission_proposal`) and the enrolment, or None if there is nothing to
+        propose.
     """
     identity = load_identity(config.path(config.node.keys))
     with closing(LevelStore(config.path(config.node.data))) as store:
         view = StateView(store)
-        is_known = node(view, identity.node_id) is not None
-        if is_known or member(view, config.node.department) is None:
+        is_known = get_node(view, identity.node_id) is not None
+        if is_known or get_member(view, config.node.department) is None:
             return None
-        proposal = proposal_for(config, view, None)
+        proposal = admission_proposal(config, view, None)
     path = enrolment_path(config.base, config.node.department)
     if path.exists():
-        present = parse_enrolment_file(path.read_bytes())
-        if present.enrolment.ledger_id == genesis.ledger_id:
-            return proposal, present
-    title, address = described(config, genesis.genesis, identity.node_id)
+        existing = parse_enrolment_file(path.read_bytes())
+        if existing.enrolment.ledger_id == genesis.ledger_id:
+            return proposal, existing
+    title, address = find_title_and_address(config, genesis.genesis, identity.node_id)
     enrolment = enrol(
         identity,
         ledger_id=genesis.ledger_id,
@@ -240,16 +273,16 @@ def enrol_again(config: Config, genesis: GenesisFile) -> tuple[str, EnrolmentFil
     return proposal, enrolment
 
 
-def _found(folder: Path, source: Readable, genesis: GenesisFile) -> None:
-    copy = _Copy(folder, source)
+def _build_successor_store(directory: Path, source: KeyValueReader, genesis: GenesisFile) -> None:
+    replayer = _Replayer(directory, source)
     try:
-        copy.found(genesis)
+        replayer.start_successor(genesis)
     finally:
-        copy.store.close()
+        replayer.store.close()
 
 
-def _goes_beyond(data: Path, genesis: GenesisFile) -> bool:
-    """Return True if the old store has certified blocks that the new ledger lacks, or lacks all."""
+def _may_have_dropped_blocks(data: Path, genesis: GenesisFile) -> bool:
+    """Return whether the old store is missing, has no certificate, or extends past the genesis."""
     if not data.exists():
         return True
     with closing(LevelStore(data)) as store:
@@ -257,101 +290,107 @@ def _goes_beyond(data: Path, genesis: GenesisFile) -> bool:
     return newest is None or newest.height > genesis.genesis.height
 
 
-def _leave_made(spool: Path, name: str) -> tuple[Path, ...]:
-    """Set aside what a department's folder `spool` has from the old ledger's blocks.
+def _set_aside_derived_data(spool: Path, suffix: str) -> tuple[Path, ...]:
+    """Move aside the spool's data that was derived from the old ledger. The node rebuilds it.
 
-    The node makes it anew. Answers that apps could ask for again are people's data: they go.
+    Responses retained for idempotent retries contain personal data, so they are deleted instead.
     """
     rmtree(spool / "retained", ignore_errors=True)
-    made = ("uses", "bulk", "noted.json")
-    return tuple(aside for each in made for aside in put_aside(spool / each, name))
+    derived = ("uses", "bulk", "admin-log.json")
+    return tuple(aside for entry in derived for aside in move_aside(spool / entry, suffix))
 
 
-def _leave(data: Path, name: str) -> tuple[Path, ...]:
-    """Set the old store aside. It never takes part in the old ledger again."""
+def _retire_store(data: Path, suffix: str) -> tuple[Path, ...]:
+    """Mark the old store so that it can never rejoin the old ledger, and move it aside."""
     if not data.exists():
         return ()
     with closing(LevelStore(data)) as store:
-        puts = {store_keys.STANDING_MARK: ReplicaStatus.CONTINUED.value.encode("ascii")}
+        puts = {store_keys.KEY_DISABLED_MARK: ReplicaStatus.SUPERSEDED.value.encode("ascii")}
         mark = ports.Watermark(store.batch_number + 1, 0, None, 0)
         store.write(ports.Batch(store.batch_number + 1, puts, (), mark))
-    return put_aside(data, name)
+    return move_aside(data, suffix)
 
 
-def newest_certificate(source: Readable) -> Certificate | None:
+def newest_certificate(source: KeyValueReader) -> Certificate | None:
     """Return the certificate of the highest block in a store, or None."""
     newest = None
-    for _, value in source.scan(*_all(store_keys.CERTIFICATE)):
+    for _, value in source.scan(*_prefix_range(store_keys.CERTIFICATE)):
         newest = value
     return None if newest is None else parse_certificate(newest)
 
 
-def _all(prefix: bytes) -> tuple[bytes, bytes]:
+def _prefix_range(prefix: bytes) -> tuple[bytes, bytes]:
     return prefix, bytes([prefix[0] + 1])
 
 
-def _next_to(data: Path) -> Path:
+def _staging_path(data: Path) -> Path:
     return data.with_name(f"{data.name}.next")
 
 
-def _holds(folder: Path, genesis: GenesisFile) -> bool:
-    """Return True if the store in a folder is of the ledger that `genesis` founds."""
-    if not folder.exists():
+def _contains_ledger(directory: Path, genesis: GenesisFile) -> bool:
+    """Return whether the store in `directory` belongs to the ledger of `genesis`."""
+    if not directory.exists():
         return False
-    with closing(LevelStore(folder)) as store:
+    with closing(LevelStore(directory)) as store:
         return store.get(store_keys.GENESIS_MARK) == genesis.genesis_bytes
 
 
-class _Copy:
-    """A new store, into which the blocks of another one are executed again.
+class _Replayer:
+    """Replays the blocks of a source ledger into a new store.
 
-    An unfinished copy is continued, unless it went too far.
+    An unfinished replay is resumed, unless it is already past the target height.
     """
 
-    def __init__(self, folder: Path, source: Readable) -> None:
-        self._folder = folder
+    def __init__(self, directory: Path, source: KeyValueReader) -> None:
+        self._directory = directory
         self._source = source
-        self.store = LevelStore(folder)
+        self.store = LevelStore(directory)
 
-    def found(self, genesis: GenesisFile) -> None:
-        """Make the beginning of a ledger that continues the source's. Raises a LedgerError."""
-        continues, before = genesis.genesis.continues, genesis.before
-        assert continues is not None and before is not None, "it continues a ledger"
-        chain = self.up_to(before, continues.certificate)
+    def start_successor(self, genesis: GenesisFile) -> None:
+        """Replay the predecessor, then initialize the successor ledger. Raises LedgerError."""
+        continues, predecessor = genesis.genesis.continues, genesis.predecessor
+        assert continues is not None and predecessor is not None, "it is a successor genesis"
+        chain = self.replay_to(predecessor, continues.certificate)
         header = chain.header(Height(continues.certificate.height))
         voters_before = chain.voters_at(Height(header.height - 1))
-        check_end(genesis, chain.checkpoint(), required_sets(voters_before, header.voters))
-        chain.carry_over(genesis)
-        self._write()
+        check_predecessor_end(
+            genesis, chain.checkpoint(), required_sets(voters_before, header.voters)
+        )
+        chain.start_successor(genesis)
+        self._flush()
 
-    def up_to(self, genesis: GenesisFile, end: Certificate) -> Chain:
-        """Execute the blocks of the ledger that `genesis` founds up to a certified one."""
+    def replay_to(self, genesis: GenesisFile, end: Certificate) -> Chain:
+        """Replay the ledger of `genesis` up to the block that `end` certifies."""
         chain = self._open(genesis)
         if chain is None or chain.tip.height > end.height:
             self.store.close()
-            rmtree(self._folder)
-            self.store = LevelStore(self._folder)
-            if genesis.before is not None:
-                self.found(genesis)
+            rmtree(self._directory)
+            self.store = LevelStore(self._directory)
+            if genesis.predecessor is not None:
+                self.start_successor(genesis)
             chain = self._open(genesis)
-            assert chain is not None, "the store is of this ledger"
+            assert chain is not None, "the store belongs to this ledger"
         if chain.tip.height < end.height:
-            self._read(chain, end.height)
+            self._replay_blocks(chain, end.height)
         if chain.tip.height < end.height:
-            raise _broken(f"it ends at height {chain.tip.height}, before {end.height}")
-        self._write()
+            raise _predecessor_error(f"it ends at height {chain.tip.height}, before {end.height}")
+        self._flush()
         return chain
 
-    def _read(self, chain: Chain, last: int) -> None:
-        """Execute the source's blocks after the chain's tip, up to the height `last`."""
+    def _replay_blocks(self, chain: Chain, last: int) -> None:
+        """Execute the source's blocks from the chain's tip up to height `last`."""
         records: list[Candidate] = []
-        with Cores() as cores:
-            for segment, judged in judged_segments(self._source, cores, first=chain.tip.tree_size):
-                for leaf in reread(segment, judged):
+        with LocalWorkerPool() as cores:
+            for segment, verified in verify_segments(
+                self._source, cores, first=chain.tip.tree_size
+            ):
+                for leaf in parse_verified_leaves(segment, verified):
                     if leaf.finding is not None or leaf.parsed is None:
-                        raise _broken(f"leaf {leaf.index} is damaged")
+                        raise _predecessor_error(f"leaf {leaf.index} is damaged")
                     if isinstance(leaf.parsed, Record):
-                        records.append(Candidate(leaf.parsed, "", leaf.signed, leaf.leaf_hash))
+                        records.append(
+                            Candidate(leaf.parsed, "", leaf.signature_valid, leaf.leaf_hash)
+                        )
                         continue
                     self._execute(chain, leaf.parsed, leaf.data, records)
                     if chain.tip.height == last:
@@ -359,48 +398,50 @@ class _Copy:
                     records = []
 
     def _open(self, genesis: GenesisFile) -> Chain | None:
-        """Open the ledger in the new store, or begin it. None: it is another one."""
+        """Open or initialize the ledger in the new store. Returns None if it holds another one."""
         stored = self.store.get(store_keys.GENESIS_MARK)
-        begins = stored is None and genesis.before is None
-        if not begins and stored != genesis.genesis_bytes:
+        is_new = stored is None and genesis.predecessor is None
+        if not is_new and stored != genesis.genesis_bytes:
             return None
         self._buffer = WriteBuffer(self.store, last_batch_number=self.store.batch_number)
         nonces = NonceFilter(self.store, size_bytes=_SETTINGS.nonce_filter_bytes)
         nonces.load()
-        return Chain(genesis, self._buffer, nonces=nonces, late_max=_SETTINGS.late_max)
+        return Chain(
+            genesis, self._buffer, nonces=nonces, dirty_pages_max=_SETTINGS.dirty_pages_max
+        )
 
     def _execute(
         self, chain: Chain, header: BlockHeader, data: bytes, records: Sequence[Candidate]
     ) -> None:
-        made = chain.execute(
+        result = chain.execute(
             term=header.term,
             entry_hash=header.entry_hash,
-            entry=Entry(header.time_ms, step_between(chain.tip.voters, header.voters), ()),
+            entry=Entry(header.time_ms, config_change_between(chain.tip.voters, header.voters), ()),
             candidates=records,
         )
-        if made.block.header_bytes != data:
-            raise _broken(f"block {header.height} does not follow from those before it")
+        if result.block.header_bytes != data:
+            raise _predecessor_error(f"block {header.height} does not follow from those before it")
         key = store_keys.certificate_key(Height(header.height))
         certificate = self._source.get(key)
         if certificate is not None:
             self._buffer.put(key, certificate)
-        if self._buffer.gathered_bytes >= _SETTINGS.gathered_bytes_max:
-            self._write()
+        if self._buffer.pending_bytes >= _SETTINGS.pending_write_bytes_max:
+            self._flush()
 
-    def _write(self) -> None:
-        batch = self._buffer.take(term=0, vote=None, signed_height=0)
+    def _flush(self) -> None:
+        batch = self._buffer.take_batch(term=0, vote=None, signed_height=0)
         self.store.write(batch)
-        self._buffer.landed(batch.number)
+        self._buffer.on_persisted(batch.number)
 
 
-class SourceUnfit(LedgerError):
-    """The old ledger, as it is here, does not lead to the block at which the new one begins."""
+class PredecessorUnusable(LedgerError):
+    """The available copy of the old ledger does not reach the successor's starting block."""
 
     remedy = (
-        "Take it from another member: `concordat-node continue FILE --from URL --token TOKEN`, "
-        "with the address of a running node and an auditor's token for it."
+        "Fetch it from another member: `concordat-node recover-ledger FILE --from URL --token "
+        "TOKEN`, with the URL of a running node and an auditor's token for it."
     )
 
 
-def _broken(why: str) -> SourceUnfit:
-    return SourceUnfit("the old ledger", why)
+def _predecessor_error(reason: str) -> PredecessorUnusable:
+    return PredecessorUnusable("the old ledger", reason)

@@ -1,8 +1,8 @@
-"""The examination behind `concordat-node doctor`, of a node that runs, hangs or does not run.
+"""The diagnostics behind `concordat-node doctor`, for a running, hung or stopped node.
 
-A running node reports its own ledger, peers and clocks. If it does not answer, this module asks the
-other members itself. Configuration, files and sources are always examined here. So a person can
-also see whether a changed configuration is right before the node loads it.
+A running node reports on its own ledger, peers and clocks. If it does not respond, this module
+probes the other members directly. Configuration, files and sources are always checked locally, so
+an operator can validate a change before the node loads it.
 """
 
 import asyncio
@@ -22,16 +22,16 @@ from contracts.state import View
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile
 from ledger.types import NodeId
-from node.admin.offline_state import from_store
-from node.admin.replace_identity import described
-from node.config import Config, check_address, load_config, load_guest
+from node.admin.offline_state import read_stored_state
+from node.admin.replace_identity import find_title_and_address
+from node.config import Config, load_config, load_hosted_config, parse_address
 from node.credentials.identity import is_hosted, load_genesis, load_identity
 from node.peers import DialFailure
 from node.peers.dialer import OTHER_KEY
 from node.peers.frames import abort
 from node.replica.errors import NodeError
 from node.runtime.peer_monitor import PeerClocks
-from node.server.source_monitor import faults_of, offered_fields
+from node.server.source_monitor import check_source, published_fields
 from node.sources.base import Sources
 from node.sources.config import load_sources
 from node.tasks.health import HEALTH, HealthAnswer
@@ -49,97 +49,102 @@ from node.tasks.health_checks import (
 from node.tasks.mail import try_server
 from node.tasks.peer_probe import _SILENT, ANSWER_S, PeerProbe
 
-SOURCES_AT_ONCE = 8
-"""Limit of the sources that are read at a time."""
+SOURCE_THREADS = 8
+"""Maximum number of sources checked in parallel."""
 
-SOURCE_S = 90.0
-"""Longest wait for a source, in seconds. A large new file is read through meanwhile."""
+SOURCE_TIMEOUT_S = 90.0
+"""Timeout per source. It allows for the initial scan of a large file."""
 
-_START = (
-    "Start it: `systemctl start concordat`, or `concordat-node run`. If it has just been started, "
-    "wait a minute. If it ends again, the last lines of its log say why: `journalctl -u concordat`."
+_START_REMEDY = (
+    "Start it: `systemctl start concordat`, or `concordat-node run`. If it has just started, "
+    "wait a minute. If it exits again, check the end of its log: `journalctl -u concordat`."
 )
-_RESTART = (
-    "If it has just been started, wait a minute. If not, keep its log and restart it: "
-    "`systemctl restart concordat`."
-)
-
-_END_OTHER = (
-    "If this node's keys were replaced while it ran, restart it: `systemctl restart concordat`. If "
-    "not, end the other program, or correct rpc.listen, and start the node."
+_RESTART_REMEDY = (
+    "If it has just started, wait a minute. Otherwise save its log and restart it: `systemctl "
+    "restart concordat`."
 )
 
+_OTHER_KEY_REMEDY = (
+    "If this node's keys were replaced while it was running, restart it: `systemctl restart "
+    "concordat`. Otherwise stop the other process or correct rpc.listen, and start the node."
+)
 
-def examine(path: Path, *, live: bool = True) -> list[HealthCheck]:
-    """Make all checks of the node with this configuration file. Takes some seconds if it hangs.
 
-    live: False for configuration, files and sources alone, whether the node runs or not.
+def run_checks(path: Path, *, live: bool = True) -> list[HealthCheck]:
+    """Run all health checks for a configuration file. Takes several seconds if the node is hung.
+
+    Args:
+        live: If False, check only the configuration, files and sources.
     """
     failed: list[HealthCheck] = []
     with reported("configuration", failed):
         config = load_config(path)
-        guests = [load_guest(config, name) for name in config.guests]
-    return failed or asyncio.run(_examine(config, guests, live=live))
+        hosted_configs = [load_hosted_config(config, name) for name in config.hosted_departments]
+    return failed or asyncio.run(_run_checks(config, hosted_configs, live=live))
 
 
-_CAUSES = ("configuration", "keys", "disk", "certificate", "clocks")
-"""Checks whose failure keeps the node from running, or other nodes from taking its records."""
+_ROOT_CAUSES = ("configuration", "keys", "disk", "certificate", "clocks")
+"""Checks whose failure stops the node from running, or peers from accepting its records."""
 
 
-def report(checks: Sequence[HealthCheck], *, width: int = 0) -> str:
-    """Return the verdict and all checks as lines for a person.
+def format_report(checks: Sequence[HealthCheck], *, width: int = 0) -> str:
+    """Format the checks for a terminal: the most severe first, and causes before their effects.
 
-    The worst are first, and causes before their effects: one works from the top.
-    width: of the screen in characters, 0 to break no lines.
+    Args:
+        width: Terminal width in characters, or 0 to disable wrapping.
     """
     failed = sum(check.state == "failed" for check in checks)
     lines = [f"NOT HEALTHY: {failed} of {len(checks)} checks failed" if failed else "healthy", ""]
 
     def add(state: str, name: str, text: str) -> None:
-        text = "".join(each if each.isprintable() else " " for each in text)  # others wrote some
-        begin = f"{state:8} {name:14} "
-        if width > 2 * len(begin):
+        text = "".join(char if char.isprintable() else " " for char in text)  # untrusted input
+        prefix = f"{state:8} {name:14} "
+        if width > 2 * len(prefix):
             wrap = TextWrapper(width, break_long_words=False, break_on_hyphens=False)
-            wrap.initial_indent, wrap.subsequent_indent = begin, " " * len(begin)
+            wrap.initial_indent, wrap.subsequent_indent = prefix, " " * len(prefix)
             lines.extend(wrap.wrap(text))
         else:
-            lines.append(begin + text)
+            lines.append(prefix + text)
 
-    def place(check: HealthCheck) -> tuple[int, bool]:
-        return -STATES.index(check.state), check.name not in _CAUSES
+    def sort_key(check: HealthCheck) -> tuple[int, bool]:
+        return -STATES.index(check.state), check.name not in _ROOT_CAUSES
 
-    for check in sorted(checks, key=place):
+    for check in sorted(checks, key=sort_key):
         add(check.state.upper() if check.state == "failed" else check.state, check.name, check.text)
         if check.remedy:
             add("", "what to do:", check.remedy)
     return "\n".join(lines)
 
 
-async def _examine(config: Config, guests: Sequence[Config], *, live: bool) -> list[HealthCheck]:
+async def _run_checks(
+    config: Config, hosted_configs: Sequence[Config], *, live: bool
+) -> list[HealthCheck]:
     now_ms = time.time_ns() // 1_000_000
     hosted = is_hosted(config)
     sources, mail, local, running = await asyncio.gather(
-        _made("sources", asyncio.to_thread(_all_sources, config, guests)),
-        _made("mail", asyncio.to_thread(_mail, [config, *guests])),
+        _catch_errors("sources", asyncio.to_thread(_check_all_sources, config, hosted_configs)),
+        _catch_errors("mail", asyncio.to_thread(_check_mail, [config, *hosted_configs])),
         asyncio.to_thread(local_checks, config, now_ms=now_ms),
-        _made("node", _live(config) if live and not hosted else asyncio.sleep(0, [])),
+        _catch_errors(
+            "node", _check_running_node(config) if live and not hosted else asyncio.sleep(0, [])
+        ),
     )
     if hosted:
-        running = [HealthCheck("node", "ok", "none: the node of its host serves this department")]
+        running = [HealthCheck("node", "ok", "none: this department is served by its host's node")]
     configuration = HealthCheck("configuration", "ok", str(config.file))
     return [*running, *sources, *mail, configuration, *local]
 
 
-async def _made(name: str, coming: Awaitable[list[HealthCheck]]) -> list[HealthCheck]:
-    """Return the checks, or a failed one with this name if they end in an error."""
+async def _catch_errors(name: str, pending: Awaitable[list[HealthCheck]]) -> list[HealthCheck]:
+    """Await the checks, turning an error into a failed check called `name`."""
     checks: list[HealthCheck] = []
     with reported(name, checks):
-        checks += await coming
+        checks += await pending
     return checks
 
 
-def _mail(configs: Sequence[Config]) -> list[HealthCheck]:
-    """Ask each department's mail server whether it takes mails to every address. Sends none."""
+def _check_mail(configs: Sequence[Config]) -> list[HealthCheck]:
+    """Check that each department's mail server accepts all recipients, without sending email."""
     checks = []
     for config in configs:
         if config.mail.server:
@@ -148,46 +153,46 @@ def _mail(configs: Sequence[Config]) -> list[HealthCheck]:
             except NodeError as error:
                 checks.append(replace(failure("mail", error), state="warning"))
             else:
-                text = f"{config.mail.server} takes mails to every address"
+                text = f"{config.mail.server} accepts email for all recipients"
                 checks.append(HealthCheck("mail", "ok", text))
     return checks
 
 
-# The node, or in its place the other members.
+# Checks of the running node, or of its peers if it does not respond.
 
 
-async def _live(config: Config) -> list[HealthCheck]:
+async def _check_running_node(config: Config) -> list[HealthCheck]:
     try:
         identity = load_identity(config.path(config.node.keys))
         genesis = load_genesis(config.path(config.node.genesis))
     except (NodeError, LedgerError):
-        text = "it cannot be asked without its keys and the genesis"
-        return [HealthCheck("node", "failed", text, "First do what the line `keys` says.")]
-    asking = PeerProbe(identity, genesis)
+        text = "it cannot be queried without its keys and the genesis"
+        return [HealthCheck("node", "failed", text, "Fix the `keys` check first.")]
+    probe = PeerProbe(identity, genesis)
     own_key = identity.description(rpc_address="").tls_key
-    answer = await asking.ask(config.rpc.listen, own_key, HealthAnswer, method=HEALTH)
-    if isinstance(answer, HealthAnswer):
-        return [await _apps(config), *answer.checks]
-    address = _address(config, genesis, identity.node_id)
-    if answer is _SILENT:
-        node = HealthCheck("node", "failed", "it runs, but does not answer: it hangs", _RESTART)
-    elif answer is OTHER_KEY:
-        text = f"a program with other keys than this node's answers at {config.rpc.listen}"
-        node = HealthCheck("node", "failed", text, _END_OTHER)
+    response = await probe.ask(config.rpc.listen, own_key, HealthAnswer, method=HEALTH)
+    if isinstance(response, HealthAnswer):
+        return [await _check_http(config), *response.checks]
+    address = _check_peer_address(config, genesis, identity.node_id)
+    if response is _SILENT:
+        node = HealthCheck("node", "failed", "it is running but does not respond", _RESTART_REMEDY)
+    elif response is OTHER_KEY:
+        text = f"a process with different keys is listening at {config.rpc.listen}"
+        node = HealthCheck("node", "failed", text, _OTHER_KEY_REMEDY)
     else:
-        node = HealthCheck("node", "failed", "it does not run", _START)
-    return [node, *address, *await _others(config, asking, identity.node_id)]
+        node = HealthCheck("node", "failed", "it is not running", _START_REMEDY)
+    return [node, *address, *await _check_peers(config, probe, identity.node_id)]
 
 
-async def _apps(config: Config) -> HealthCheck:
-    """Check that apps get an answer at `http.listen`."""
-    host, port = check_address("http.listen", config.http.listen)
+async def _check_http(config: Config) -> HealthCheck:
+    """Check that the HTTP API responds at `http.listen`."""
+    host, port = parse_address("http.listen", config.http.listen)
     context = None
     if config.http.tls_certificate:
         context = ssl.create_default_context()
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     url = f"http{'s' if context else ''}://{config.http.listen}"
-    with contextlib.suppress(OSError, ValueError):  # ValueError: a line without end
+    with contextlib.suppress(OSError, ValueError):  # ValueError: the status line is too long
         async with asyncio.timeout(ANSWER_S):
             reader, writer = await asyncio.open_connection(host, port, ssl=context)
             try:
@@ -196,59 +201,60 @@ async def _apps(config: Config) -> HealthCheck:
             finally:
                 abort(writer)
         if line.startswith(b"HTTP/1.1 200"):
-            return HealthCheck("node", "ok", f"it runs, and answers apps at {url}")
+            return HealthCheck("node", "ok", f"it is running, and serves HTTP at {url}")
     remedy = (
-        "If http.listen or http.tls_certificate has been set since the node started, start it "
-        "again. If not, see the node's log."
+        "If http.listen or http.tls_certificate has changed since the node started, restart it. "
+        "Otherwise check the node's log."
     )
-    return HealthCheck("node", "failed", f"it runs, but apps get no answer at {url}", remedy)
+    return HealthCheck("node", "failed", f"it is running, but does not serve HTTP at {url}", remedy)
 
 
-def _address(config: Config, genesis: GenesisFile, node_id: NodeId) -> list[HealthCheck]:
-    """Check that the other members dial the port on which this node listens."""
+def _check_peer_address(config: Config, genesis: GenesisFile, node_id: NodeId) -> list[HealthCheck]:
+    """Check that the advertised peer port is the one on which this node listens."""
     address = None
     with contextlib.suppress(NodeError, LedgerError):
-        _, address = described(config, genesis.genesis, node_id)
+        _, address = find_title_and_address(config, genesis.genesis, node_id)
     address = config.rpc.address or address
     listen = config.rpc.listen
     if address is None or address.rpartition(":")[2] == listen.rpartition(":")[2]:
         return []
-    text = f"other nodes dial {address}, and this node listens on {listen}"
+    text = f"other nodes connect to {address}, but this node listens on {listen}"
     remedy = (
-        "Correct rpc.listen, unless something forwards that port. If the node has moved, set "
+        "Correct rpc.listen, unless that port is forwarded. If the node has moved, set "
         "rpc.address to its new address, and restart it."
     )
     return [HealthCheck("address", "warning", text, remedy)]
 
 
-async def _others(config: Config, asking: PeerProbe, own: NodeId) -> list[HealthCheck]:
-    """Ask the other members for the time, and so check peers and clocks."""
-    members = await asyncio.to_thread(_members, config, asking.genesis)
+async def _check_peers(config: Config, probe: PeerProbe, own_id: NodeId) -> list[HealthCheck]:
+    """Probe the other members to check connectivity and clock skew."""
+    members = await asyncio.to_thread(_load_members, config, probe.genesis)
     nodes = {member.node_id for member in members}
-    others = [  # the old node of a department whose new one waits for admission is not missing
+    others = [  # skip the department's old node while its replacement awaits admission
         member
         for member in members
-        if member.node_id != own and (own in nodes or member.department != config.node.department)
+        if member.node_id != own_id
+        and (own_id in nodes or member.department != config.node.department)
     ]
     tolerance_ms = config.rpc.clock_tolerance_ms
     clocks = PeerClocks(tolerance_ms=tolerance_ms)
 
-    async def ask(member: _Member) -> PeerState:
-        asked_ms = time.time_ns() // 1_000_000
-        answer = await asking.ask(member.address, member.tls_key, HealthAnswer, method=HEALTH)
-        if isinstance(answer, DialFailure):
-            return PeerState(member.department, member.address, answer)
-        heard_ms = time.time_ns() // 1_000_000
-        told_ms, node_id = answer.time_ms, member.node_id
-        clocks.heard(node_id, asked_ms=asked_ms, told_ms=told_ms, heard_ms=heard_ms)
-        apart_ms = clocks.apart_ms.get(node_id, 0)
-        return PeerState(member.department, member.address, None, apart_ms)
+    async def probe_member(member: _Member) -> PeerState:
+        sent_ms = time.time_ns() // 1_000_000
+        response = await probe.ask(member.address, member.tls_key, HealthAnswer, method=HEALTH)
+        if isinstance(response, DialFailure):
+            return PeerState(member.department, member.address, response)
+        received_ms = time.time_ns() // 1_000_000
+        peer_time_ms, node_id = response.time_ms, member.node_id
+        clocks.heard(node_id, asked_ms=sent_ms, told_ms=peer_time_ms, heard_ms=received_ms)
+        skew_ms = clocks.apart_ms.get(node_id, 0)
+        return PeerState(member.department, member.address, None, skew_ms)
 
-    peers = await asyncio.gather(*map(ask, others))
-    own_apart_ms = clocks.own_apart_ms(nodes=len(members))
+    peers = await asyncio.gather(*map(probe_member, others))
+    own_skew_ms = clocks.own_apart_ms(nodes=len(members))
     return [
         peers_check(peers),
-        clocks_check(peers, own_apart_ms=own_apart_ms, tolerance_ms=tolerance_ms),
+        clocks_check(peers, own_apart_ms=own_skew_ms, tolerance_ms=tolerance_ms),
     ]
 
 
@@ -259,25 +265,27 @@ class _Member(NamedTuple):
     tls_key: bytes
 
 
-def _members(config: Config, genesis: GenesisFile) -> list[_Member]:
-    """Return all nodes in force: as this node's ledger names them, or else the genesis."""
+def _load_members(config: Config, genesis: GenesisFile) -> list[_Member]:
+    """Return all active nodes according to the local ledger, falling back to the genesis."""
 
     def read(view: View) -> list[_Member]:
-        found = ((each, consortium.node(view, each)) for each in consortium.nodes(view))
+        nodes = (
+            (item, consortium.get_node(view, item)) for item in consortium.get_active_nodes(view)
+        )
         return [
             _Member(
                 node_id,
-                known.department,
-                known.description.rpc_address,
-                known.description.tls_key,
+                node_state.department,
+                node_state.description.rpc_address,
+                node_state.description.tls_key,
             )
-            for node_id, known in found
-            if known is not None
+            for node_id, node_state in nodes
+            if node_state is not None
         ]
 
     members = None
     with contextlib.suppress(NodeError):
-        members = from_store(config, read)
+        members = read_stored_state(config, read)
     if members is None:
         members = [
             _Member(node.node_id, entry.department, node.rpc_address, node.tls_key)
@@ -285,59 +293,61 @@ def _members(config: Config, genesis: GenesisFile) -> list[_Member]:
             for node in entry.nodes
         ]
     peers = config.peers
-    return [each._replace(address=peers.get(each.node_id.hex(), each.address)) for each in members]
+    return [item._replace(address=peers.get(item.node_id.hex(), item.address)) for item in members]
 
 
 # Sources.
 
 
-def _all_sources(config: Config, guests: Sequence[Config]) -> list[HealthCheck]:
+def _check_all_sources(config: Config, hosted_configs: Sequence[Config]) -> list[HealthCheck]:
     """Check this department's sources, and those of the departments that its node hosts."""
-    checks = _sources(config, config)
-    for guest in guests:
-        name = guest.node.department
+    checks = _check_sources(config, config)
+    for hosted in hosted_configs:
+        name = hosted.node.department
         checks += [
-            replace(check, text=f"{name}: {check.text}") for check in _sources(guest, config)
+            replace(check, text=f"{name}: {check.text}") for check in _check_sources(hosted, config)
         ]
     return checks
 
 
-def _faults(
+def _source_failures(
     sources: Sources, published: Mapping[str, tuple[SourceField, ...]]
 ) -> Iterator[HealthCheck]:
-    """Yield a failed check for each reason why a source cannot serve its dataset, as a silence."""
-    waiting = iter(list(sources))
-    found: dict[str, list[HealthCheck]] = {}
+    """Check the sources in parallel, and yield a failed check for each error or timeout."""
+    pending = iter(list(sources))
+    results: dict[str, list[HealthCheck]] = {}
 
-    def judge() -> None:
-        for name, source in waiting:
+    def worker() -> None:
+        for name, source in pending:
             checks: list[HealthCheck] = []
             with reported("sources", checks):
-                faults = faults_of(name, source, published.get(name, ()), names_rows=True)
-                checks += [failure("sources", fault) for fault in faults]
-            found[name] = checks
+                errors = check_source(name, source, published.get(name, ()), names_rows=True)
+                checks += [failure("sources", error) for error in errors]
+            results[name] = checks
 
-    # The command does not wait for threads whose source hangs, as those of an executor.
-    threads = [threading.Thread(target=judge, daemon=True) for _ in range(SOURCES_AT_ONCE)]
-    rounds = -(-len(sources.datasets) // SOURCES_AT_ONCE)
-    until_s = time.monotonic() + SOURCE_S * rounds
+    # Daemon threads, not an executor, so that a hung source cannot block the command's exit.
+    threads = [threading.Thread(target=worker, daemon=True) for _ in range(SOURCE_THREADS)]
+    rounds = -(-len(sources.datasets) // SOURCE_THREADS)
+    deadline_s = time.monotonic() + SOURCE_TIMEOUT_S * rounds
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(max(0.0, until_s - time.monotonic()))
+        thread.join(max(0.0, deadline_s - time.monotonic()))
     for name in sources.datasets:
-        if name in found:
-            yield from found[name]
+        if name in results:
+            yield from results[name]
         else:
-            text = f"the source of {name} does not answer within {SOURCE_S:.0f} s"
-            remedy = "Does its system still answer other programs? If not, restart it."
+            text = f"the source of {name} did not respond within {SOURCE_TIMEOUT_S:.0f} s"
+            remedy = "Check whether its backend responds to other clients. If not, restart it."
             yield HealthCheck("sources", "failed", text, remedy)
 
 
-def _sources(config: Config, node: Config) -> list[HealthCheck]:
-    """Read a sample of each source, and compare it with the published fields of its dataset.
+def _check_sources(config: Config, node_config: Config) -> list[HealthCheck]:
+    """Compare a sample of each source with the published fields of its dataset.
 
-    node: the configuration of the node with the ledger.
+    Args:
+        node_config: Configuration of the node that has the ledger: the host's, for a hosted
+            department.
     """
     try:
         sources = load_sources(config.sources, config.base, file=config.file)
@@ -348,20 +358,22 @@ def _sources(config: Config, node: Config) -> list[HealthCheck]:
         return [HealthCheck("sources", "ok", "none is configured")]
 
     def read(view: View) -> Mapping[str, tuple[SourceField, ...]]:
-        return {name: offered_fields(view, config.node.department, name) for name in names}
+        return {name: published_fields(view, config.node.department, name) for name in names}
 
     try:
-        published, more = from_store(node, read) or {}, "not published yet"
+        published, skip_reason = read_stored_state(node_config, read) or {}, "not published yet"
     except NodeError:
-        published, more = {}, "only opened, because the ledger here cannot be read"
-    if is_hosted(node):
-        more = "only opened, because `concordat-node doctor` of its host has the ledger"
-    faults = list(_faults(sources, published))
+        published, skip_reason = {}, "only connected, because the local ledger cannot be read"
+    if is_hosted(node_config):
+        skip_reason = (
+            "only connected; run `concordat-node doctor` for the host, which has the ledger"
+        )
+    failures = list(_source_failures(sources, published))
     sources.close()
-    if faults:
-        return faults
-    fit = [name for name in names if published.get(name)]
-    texts = [f"a sample fits {listed(fit)}"] if fit else []
-    if others := [name for name in names if name not in fit]:
-        texts.append(f"{more}: {listed(others)}")
-    return [HealthCheck("sources", "ok", "; ".join(texts))]
+    if failures:
+        return failures
+    sampled = [name for name in names if published.get(name)]
+    messages = [f"a sample matches {listed(sampled)}"] if sampled else []
+    if others := [name for name in names if name not in sampled]:
+        messages.append(f"{skip_reason}: {listed(others)}")
+    return [HealthCheck("sources", "ok", "; ".join(messages))]

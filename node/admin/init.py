@@ -1,4 +1,4 @@
-"""Setup of a node: its folder, keys, enrolment, genesis and configuration file."""
+"""Creates a node's directory: keys, enrolment, genesis and configuration file."""
 
 import time
 from collections.abc import Callable
@@ -35,14 +35,14 @@ from node.credentials.identity import (
 from node.errors import ConfigInvalid
 from node.system.files import make_folder, write_whole
 
-CONFIG = """\
-# The configuration of one Concordat node. Every setting is in node.example.toml: see the project's
-# folder docker, or /usr/share/doc/concordat.
+CONFIG_TEMPLATE = """\
+# Configuration of a Concordat node. All settings are described in node.example.toml, in the
+# repository's docker directory or in /usr/share/doc/concordat.
 
 [node]
 department = "{department}"
 genesis = "genesis.json"
-backups_for = "{backups_for}"
+backup_recipient = "{backup_recipient}"
 
 [rpc]
 listen = "{rpc_listen}"
@@ -57,11 +57,11 @@ listen = "{http_listen}"
 # table = "residents"
 """
 
-_TAKEN = "Choose another folder. To begin anew in this one, move its files away first."
+_EXISTS_REMEDY = "Choose another directory, or move the existing files away first."
 
 
 def init_node(
-    folder: Path,
+    directory: Path,
     *,
     department: str,
     title: str,
@@ -71,25 +71,31 @@ def init_node(
     join: GenesisFile | None = None,
     recovery: RecoveryKey | None = None,
 ) -> EnrolmentFile:
-    """Make keys, a configuration and the enrolment file in `folder`.
+    """Create a node's keys, configuration and enrolment file in `directory`.
 
-    rpc_listen: None for the port of rpc_address. join: the ledger that exists already. Its genesis
-    is written beside the configuration. recovery: the department's recovery
-    key, which also opens the node's backups; only its public half is kept.
-    Raises IdentityInvalid or ConfigInvalid if there are such files already, or if a value cannot be
-    used. Raises Unavailable if they cannot be written. Nothing is overwritten, and nothing half
-    made stays.
+    Nothing is overwritten, and a failure leaves no partial node behind.
+
+    Args:
+        rpc_listen: Defaults to the port of `rpc_address`.
+        join: The genesis of an existing ledger, which is saved next to the configuration.
+        recovery: The department's recovery key, which also decrypts the node's backups. Only its
+            public keys are stored.
+
+    Raises:
+        IdentityInvalid: Keys already exist.
+        ConfigInvalid: A configuration already exists, or an argument is invalid.
+        Unavailable: A file cannot be written.
     """
     check_names(department=department, title=title)
     check_host_port("--rpc-address", rpc_address)
-    rpc_listen = rpc_listen or _listening_for(rpc_address)
+    rpc_listen = rpc_listen or _default_rpc_listen(rpc_address)
     check_host_port("--rpc-listen", rpc_listen)
     check_host_port("--http-listen", http_listen)
-    path = folder / "node.toml"
+    path = directory / "node.toml"
     if path.exists():
-        raise ConfigInvalid(f"{path} is there already", remedy=_TAKEN)
-    make_folder(folder)
-    identity = create_identity(folder / "keys")
+        raise ConfigInvalid(f"{path} already exists", remedy=_EXISTS_REMEDY)
+    make_folder(directory)
+    identity = create_identity(directory / "keys")
     try:
         enrolment = enrol(
             identity,
@@ -99,25 +105,25 @@ def init_node(
             rpc_address=rpc_address,
             recovery=recovery,
         )
-        write_whole(enrolment_path(folder, department), enrolment.to_json())
+        write_whole(enrolment_path(directory, department), enrolment.to_json())
         if join is not None:
-            write_whole(folder / "genesis.json", join.to_json())
-        backups_for = "" if recovery is None else recovery.recipient
+            write_whole(directory / "genesis.json", join.to_json())
+        backup_recipient = "" if recovery is None else recovery.recipient
         settings = {
             "rpc_listen": rpc_listen,
             "http_listen": http_listen,
-            "backups_for": backups_for,
+            "backup_recipient": backup_recipient,
         }
-        write_whole(path, CONFIG.format(department=department, **settings).encode())
+        write_whole(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
     except BaseException:
-        for made in (path, *(folder / "keys").glob("*.key")):
-            made.unlink(missing_ok=True)
+        for created in (path, *(directory / "keys").glob("*.key")):
+            created.unlink(missing_ok=True)
         raise
     return enrolment
 
 
-def _listening_for(rpc_address: str) -> str:
-    """Return where to listen: on all networks, or only on loopback if peers use that."""
+def _default_rpc_listen(rpc_address: str) -> str:
+    """Return the default listen address: all interfaces, or loopback if peers connect to that."""
     host, _, port = rpc_address.rpartition(":")
     try:
         address = ip_address(host.strip("[]"))
@@ -129,29 +135,31 @@ def _listening_for(rpc_address: str) -> str:
 
 
 def check_names(*, department: str, title: str) -> None:
-    """Check that a department's short and full name can be enrolled. Raises ConfigInvalid."""
-    if not _fits(department, Identifier):
+    """Validate a department's short name and title. Raises ConfigInvalid."""
+    if not _is_valid(department, Identifier):
         raise ConfigInvalid(
-            f"{department!r} is no department's short name",
-            remedy="Lower-case letters, digits and hyphens between them, at most 64: "
-            "--department housing-bureau --title 'Housing Bureau'.",
+            f"{department!r} is not a valid department name",
+            remedy=(
+                "Use at most 64 lower-case letters, digits and inner hyphens: --department "
+                "housing-bureau --title 'Housing Bureau'."
+            ),
         )
-    if not _fits(title, Title):
-        raise ConfigInvalid("the title is not within 1 … 200 characters", remedy="Change --title.")
+    if not _is_valid(title, Title):
+        raise ConfigInvalid("the title must have 1 to 200 characters", remedy="Change --title.")
 
 
 def check_host_port(option: str, address: str) -> None:
-    """Check that an option's value is host:port, as an enrolment needs it. Raises ConfigInvalid."""
-    if not _fits(address, Address) or int(address.rpartition(":")[2]) > 65_535:
+    """Validate an option's value as the host:port of an enrolment. Raises ConfigInvalid."""
+    if not _is_valid(address, Address) or int(address.rpartition(":")[2]) > 65_535:
         raise ConfigInvalid(
             f"{option} = {address!r} is not host:port",
-            remedy=f"Give a host and a port: {option} housing.example:7400",
+            remedy=f"Specify a host and a port: {option} housing.example:7400",
         )
 
 
-def _fits(value: str, form: Any) -> bool:
+def _is_valid(value: str, annotation: Any) -> bool:
     try:
-        msgspec.convert(value, form)
+        msgspec.convert(value, annotation)
     except msgspec.ValidationError:
         return False
     return True
@@ -166,10 +174,11 @@ def enrol(
     rpc_address: str,
     recovery: RecoveryKey | None = None,
 ) -> EnrolmentFile:
-    """Make the department's enrolment, signed by every key in it.
+    """Create the department's enrolment, signed by every key that it lists.
 
-    ledger_id: the ledger to join, `NO_LEDGER` for founders. recovery: the department's new recovery
-    key; None if it keeps the one that it has.
+    Args:
+        ledger_id: The ledger to join, or `NO_LEDGER` for a founding member.
+        recovery: The department's new recovery key, or None to keep the current one.
     """
     enrolled = EnrolledDepartment(
         department=department,
@@ -180,16 +189,16 @@ def enrol(
     )
 
     def sign(statement: bytes) -> tuple[bytes, ...]:
-        last = () if recovery is None else (recovery.signer.sign(statement),)
-        return identity.sign_all(statement) + last
+        recovery_signatures = () if recovery is None else (recovery.signer.sign(statement),)
+        return identity.sign_all(statement) + recovery_signatures
 
-    return _signed(enrolled, ledger_id, sign)
+    return _sign_enrolment(enrolled, ledger_id, sign)
 
 
-def _signed(
+def _sign_enrolment(
     enrolled: EnrolledDepartment, ledger_id: bytes, sign: Callable[[bytes], tuple[bytes, ...]]
 ) -> EnrolmentFile:
-    """Make an enrolment. sign: signs a statement with each key of the department, in order."""
+    """Build an enrolment file. `sign` returns one signature per key of the department, in order."""
     enrolment = Enrolment(1, ledger_id, enrolled, time.time_ns() // 1_000_000)
     data = encode(enrolment)
     file = EnrolmentFile(enrolment, data, sign(enrolment_statement(ledger_id, data)))
@@ -198,16 +207,20 @@ def _signed(
 
 
 def enrol_without_node(
-    folder: Path, *, department: str, title: str, join: GenesisFile, recovery: RecoveryKey
+    directory: Path, *, department: str, title: str, join: GenesisFile, recovery: RecoveryKey
 ) -> EnrolmentFile:
-    """Make a record key in `folder`, and the enrolment of a department that another one will host.
+    """Create the record key and enrolment of a department that another one will host.
 
-    The key stays with the department: its host never has it. Raises IdentityInvalid if there are
-    keys already, ConfigInvalid if a name cannot be used, Unavailable if nothing can be written.
+    The key stays with the department. Its host never has it.
+
+    Raises:
+        IdentityInvalid: Keys already exist in `directory`.
+        ConfigInvalid: The name or title is invalid.
+        Unavailable: A file cannot be written.
     """
     check_names(department=department, title=title)
-    make_folder(folder)
-    identity = create_identity(folder / "keys")
+    make_folder(directory)
+    identity = create_identity(directory / "keys")
     enrolled = EnrolledDepartment(
         department=department,
         title=title,
@@ -215,66 +228,79 @@ def enrol_without_node(
         nodes=(),
         recovery_key=recovery.signer.public_key,
     )
-    file = _signed(
+    file = _sign_enrolment(
         enrolled,
         join.ledger_id,
         lambda statement: (identity.sign_record(statement), recovery.signer.sign(statement)),
     )
-    write_whole(enrolment_path(folder, department), file.to_json())
+    write_whole(enrolment_path(directory, department), file.to_json())
     return file
 
 
-def make_guest(folder: Path, enrolment: EnrolmentFile, *, host: Config) -> Path:
-    """Make the folder of a department that this node will host. Returns the file for `add-key`.
+def init_hosted_department(directory: Path, enrolment: EnrolmentFile, *, host: Config) -> Path:
+    """Create the directory of a department that this node will host.
 
-    It has the form of a node's folder, so that the department can take it to a node of its own.
-    enrolment: of the department. Raises ConfigInvalid, IdentityInvalid, LedgerError or Unavailable.
+    It has the layout of a node's directory, so the department can later move it to its own node.
+
+    Returns:
+        The path of the file that the department submits with `add-key`.
+
+    Raises:
+        LedgerError: The enrolment is invalid.
+        ConfigInvalid: The enrolment lists a node or is for another ledger, or a configuration
+            already exists.
+        IdentityInvalid: Keys already exist.
+        Unavailable: A file cannot be written.
     """
     enrolment.check()
     department = enrolment.enrolment.department.department
     if enrolment.enrolment.department.nodes:
         raise ConfigInvalid(
             f"{department} has enrolled with a node of its own",
-            remedy="It enrols without one: `concordat-node enrol`, with --recover if it is a "
-            "member already.",
+            remedy=(
+                "It must enrol without a node: `concordat-node enrol`, with --recover if it is "
+                "already a member."
+            ),
         )
     genesis = load_genesis(host.path(host.node.genesis))
     if enrolment.enrolment.ledger_id not in [file.ledger_id for file in genesis.lineage]:
         raise ConfigInvalid(
             f"{department} has enrolled for another ledger",
-            remedy="Give it this ledger's genesis file, for `concordat-node enrol --join`.",
+            remedy="Send it this ledger's genesis file, for `concordat-node enrol --join`.",
         )
-    path = folder / "node.toml"
+    path = directory / "node.toml"
     if path.exists():
-        raise ConfigInvalid(f"{path} is there already", remedy=_TAKEN)
-    make_folder(folder)
-    create_identity(folder / "keys")
+        raise ConfigInvalid(f"{path} already exists", remedy=_EXISTS_REMEDY)
+    make_folder(directory)
+    create_identity(directory / "keys")
     key = signed_record_key(
-        Signer(read_secret(folder / "keys" / "record.key")),
+        Signer(read_secret(directory / "keys" / "record.key")),
         ledger_id=genesis.ledger_id,
         department=department,
         holder=f"the node of {host.node.department}",
     ) | {"host": host.node.department}
-    write_whole(enrolment_path(folder, department), enrolment.to_json())
-    write_whole(folder / "genesis.json", genesis.to_json())
-    write_whole(folder / "record-key.json", msgspec.json.format(msgspec.json.encode(key)) + b"\n")
+    write_whole(enrolment_path(directory, department), enrolment.to_json())
+    write_whole(directory / "genesis.json", genesis.to_json())
+    write_whole(
+        directory / "record-key.json", msgspec.json.format(msgspec.json.encode(key)) + b"\n"
+    )
     settings = {
         "rpc_listen": RpcSection().listen,
         "http_listen": HttpSection().listen,
-        "backups_for": host.node.backups_for,
+        "backup_recipient": host.node.backup_recipient,
     }
-    write_whole(path, CONFIG.format(department=department, **settings).encode())
-    return folder / "record-key.json"
+    write_whole(path, CONFIG_TEMPLATE.format(department=department, **settings).encode())
+    return directory / "record-key.json"
 
 
 def key_fingerprints(identity: Identity) -> dict[str, str]:
     """Return the node's public keys by purpose, in hexadecimal."""
-    described = identity.description(rpc_address="unused:1")
+    description = identity.description(rpc_address="unused:1")
     return {
-        "node id (checkpoint)": described.node_id.hex(),
+        "node id (checkpoint)": description.node_id.hex(),
         "record": identity.record_key.hex(),
-        "proposal": described.proposal_key.hex(),
-        "tls": described.tls_key.hex(),
-        "publication": described.publication_key.hex(),
-        "short": sha256(described.node_id).hexdigest()[:16],
+        "proposal": description.proposal_key.hex(),
+        "tls": description.tls_key.hex(),
+        "publication": description.publication_key.hex(),
+        "short": sha256(description.node_id).hexdigest()[:16],
     }

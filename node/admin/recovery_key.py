@@ -1,8 +1,8 @@
-"""The recovery key of a department: a private key that stands on paper alone.
+"""A department's recovery key: a private key that is kept only on paper.
 
-`init` draws it, shows it once and keeps only its public halves. It opens the node's backups as an
-X25519 key in the form of `age`. As an Ed25519 key, which is derived from it, it stands in the
-department's enrolment and enrols a new record key (`contracts.keys`).
+`init` generates it, shows it once and stores only the public keys. As an age X25519 identity, it
+decrypts the node's backups. An Ed25519 key derived from it is listed in the department's enrolment
+and can authorize a new record key (`contracts.keys`).
 """
 
 import hmac
@@ -14,11 +14,11 @@ from ledger.signatures import Signer
 from node.errors import ConfigInvalid
 
 _PREFIX = "AGE-SECRET-KEY-1"
-_GROUP = 6
+_GROUP_LENGTH = 6
 
 
 class RecoveryKey:
-    """The private recovery key, for as long as a command needs it."""
+    """The private recovery key, held in memory for the duration of one command."""
 
     def __init__(self, identity: x25519.Identity) -> None:
         self.identity = identity
@@ -29,24 +29,26 @@ class RecoveryKey:
         return f"RecoveryKey({self.recipient})"
 
     @classmethod
-    def draw(cls) -> "RecoveryKey":
-        """Draw a new one."""
+    def generate(cls) -> "RecoveryKey":
+        """Generate a random recovery key."""
         return cls(x25519.Identity.generate())
 
     @classmethod
-    def read(cls, text: str) -> "RecoveryKey":
-        """Read what a person typed from paper, or the file of `age-keygen`. Raises ConfigInvalid.
+    def parse(cls, text: str) -> "RecoveryKey":
+        """Parse a key as typed from paper or written by `age-keygen`. Raises ConfigInvalid.
 
-        Spaces, capitals and lines that begin with "#" do not count.
+        Whitespace, letter case and lines that start with "#" are ignored.
         """
         lines = [line for line in text.splitlines() if not line.startswith("#")]
         try:
             return cls(x25519.Identity.from_str("".join("".join(lines).split()).upper()))
         except (IdentityError, UnicodeError):
             raise ConfigInvalid(
-                "this is no recovery key: its checksum does not fit",
-                remedy="Compare it with the paper, group by group. It begins with AGE-SECRET-KEY-1 "
-                "and has no letter B, I or O.",
+                "this is not a recovery key: its checksum does not match",
+                remedy=(
+                    "Compare it with the paper copy, group by group. It starts with "
+                    "AGE-SECRET-KEY-1, and the rest has no letter B, I or O."
+                ),
             ) from None
 
     @property
@@ -54,21 +56,26 @@ class RecoveryKey:
         """The public key for which backups are encrypted, `age1…`."""
         return str(self.identity.to_public())
 
-    def for_paper(self) -> str:
-        """Return the private key in groups of letters, to write down."""
+    def format_for_paper(self) -> str:
+        """Return the private key in short groups of characters that are easy to write down."""
         text = str(self.identity)
         start = len(_PREFIX)
-        groups = (text[place : place + _GROUP] for place in range(start, len(text), _GROUP))
+        groups = (
+            text[offset : offset + _GROUP_LENGTH]
+            for offset in range(start, len(text), _GROUP_LENGTH)
+        )
         return " ".join((text[:start], *groups))
 
 
 def parse_recipient(text: str) -> x25519.Recipient:
-    """Return the public key of `node.backups_for`. Raises ConfigInvalid."""
+    """Parse `node.backup_recipient`. Raises ConfigInvalid."""
     try:
         return x25519.Recipient.from_str("".join(text.split()).lower())
     except RecipientError:
         raise ConfigInvalid(
-            f"node.backups_for = {text!r} is no public key of the form age1…",
-            remedy="Put the line `backups_for` that `concordat-node init` printed or wrote under "
-            "[node], or the public key of `age-keygen`.",
+            f"node.backup_recipient = {text!r} is not a public key of the form age1…",
+            remedy=(
+                "Under [node], set `backup_recipient` to the value that `concordat-node init` "
+                "wrote, or to a public key from `age-keygen`."
+            ),
         ) from None

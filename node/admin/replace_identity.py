@@ -1,9 +1,9 @@
-"""Replacement of a node whose key is spent or lost: new keys, an empty store, an enrolment file.
+"""Replaces a node whose key is disabled or lost: new keys, an empty store and an enrolment.
 
-The old keys, marked as spent, and the old store are set aside and never deleted. The store is
-evidence. Only the node's secret stays, because it opens the vault. If the secret is lost, too, the
-vault is set aside. The new record key comes with the enrolment. The old one counts until the
-department revokes it.
+The old keys are marked as disabled and moved aside together with the old store, which is evidence.
+Nothing is deleted. Only the node's secret is carried over, because it decrypts the vault; if the
+secret is lost, the vault is moved aside too. The enrolment contains a new record key. The old one
+remains valid until the department revokes it.
 """
 
 import json
@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from contracts.consortium import genesis_state, member, target_voters
+from contracts.consortium import genesis_state, get_member, get_target_voters
 from contracts.state import View
 from ledger import store_keys
 from ledger.genesis import EnrolmentFile, Genesis, GenesisFile, parse_enrolment_file
@@ -35,13 +35,13 @@ from node.credentials.identity import (
 from node.errors import (
     ConfigInvalid,
     IdentityInvalid,
+    IdentityStillUsable,
     KeysLost,
-    StillGood,
     StoreBehind,
     StoreMissing,
     Unavailable,
 )
-from node.exchange.vault import MADE
+from node.exchange.vault import MARKER_FILE
 from node.replica.errors import StoreCorrupt
 from node.storage.leveldb import LevelStore, StateView, check_store, check_store_there
 from node.storage.watermark import WatermarkFile
@@ -49,10 +49,12 @@ from node.system.files import sync_folder, write_whole
 
 
 @dataclass(frozen=True, slots=True)
-class Renewed:
-    """The new node's enrolment, and the folders in which the old node's files now are.
+class Replacement:
+    """The result of replacing a node's identity.
 
-    proposal: how another member admits the new node (`proposal_for`).
+    Attributes:
+        proposal: What another member has to propose to admit the node (see `admission_proposal`).
+        set_aside: The directories that now contain the old node's files.
     """
 
     proposal: str
@@ -67,46 +69,57 @@ def replace_identity(
     rpc_address: str | None,
     force: bool = False,
     recovery: RecoveryKey | None = None,
-) -> Renewed:
-    """Replace the node in this folder by a new one. The old one never takes part again.
+) -> Replacement:
+    """Give the node a new identity, and permanently disable the old one.
 
-    rpc_address: under which peers reach the new node; None for the old node's. `moved` says what
-    changes in node.toml. force: also if the old node's key is not known to be spent, or its keys
-    are lost. recovery: the department's new recovery key, None to keep the present one. Later
-    backups are for the new one, if node.toml is written so that this can be set.
+    After a failure, calling this again resumes where it stopped.
 
-    Without force, raises KeysLost if the keys are lost and StillGood if the key is not spent.
-    Raises IdentityInvalid, StoreInUse while the old node runs, ConfigInvalid if nothing names the
-    department or an address. Raises Unavailable if a folder cannot be set aside or written. The
-    next try continues from there.
+    Args:
+        rpc_address: The new node's address for peers, or None to keep the old one. See
+            `update_rpc_address` for the effect on node.toml.
+        force: Proceed even if the old key is not known to be disabled, or the keys are lost.
+        recovery: The department's new recovery key, or None to keep the current one. It also
+            becomes the backup recipient, if node.toml can be edited automatically.
+
+    Raises:
+        KeysLost: The keys are lost, and `force` is not set.
+        IdentityStillUsable: The key is not disabled, and `force` is not set.
+        IdentityInvalid: The keys are unusable, or a target path already exists.
+        StoreInUse: The old node is running.
+        ConfigInvalid: The department's title or address cannot be determined.
+        Unavailable: A directory cannot be moved or written.
     """
     keys = config.path(config.node.keys)
     data = config.path(config.node.data)
     genesis = load_genesis(config.path(config.node.genesis))
-    old = _old_identity(keys, data, force=force)
+    old = _load_old_identity(keys, data, force=force)
     node_id = None if old is None else old.node_id
     path = enrolment_path(config.base, config.node.department)
-    title, address = described(config, genesis.genesis, node_id)
-    before = config.rpc.address or address
-    address = rpc_address or before
+    title, address = find_title_and_address(config, genesis.genesis, node_id)
+    old_address = config.rpc.address or address
+    address = rpc_address or old_address
     if address is None:
-        raise ConfigInvalid("nothing names this node's address", remedy="Give --rpc-address.")
+        raise ConfigInvalid("this node's address is unknown", remedy="Pass --rpc-address.")
     check_host_port("--rpc-address", address)
     text = config.file.read_bytes()
-    changed = moved(config, text, before=before, address=address)
+    changed = update_rpc_address(config, text, old_address=old_address, address=address)
     if recovery is not None:
         with suppress(ConfigInvalid):
-            there = changed.decode("utf-8")
-            changed = _with(there, "node", "backups_for", recovery.recipient).encode("utf-8")
-    proposal = _proposal_by_store(config, genesis, node_id)
+            decoded = changed.decode("utf-8")
+            changed = _set_toml_string(
+                decoded, "node", "backup_recipient", recovery.recipient
+            ).encode("utf-8")
+    proposal = _proposal_from_store(config, genesis, node_id)
     vault = config.path(config.node.spool) / "vault"
-    identity = _fresh_identity(keys, vault)
-    name = f"before-{identity.node_id.hex()[:16]}" if node_id is None else _spent_name(node_id)
-    set_aside = put_aside(data, name)
-    if not (_drawn(keys) / MADE).exists():
-        set_aside += put_aside(vault, name)
+    identity = _generate_identity(keys, vault)
+    suffix = (
+        f"before-{identity.node_id.hex()[:16]}" if node_id is None else _disabled_suffix(node_id)
+    )
+    set_aside = move_aside(data, suffix)
+    if not (_new_keys_path(keys) / MARKER_FILE).exists():
+        set_aside += move_aside(vault, suffix)
     if keys.exists():
-        mark_spent(keys, standing="behind", detail="this identity was replaced")
+        mark_spent(keys, standing="rolled-back", detail="this identity was replaced")
     enrolment = enrol(
         identity,
         ledger_id=genesis.ledger_id,
@@ -116,45 +129,47 @@ def replace_identity(
         recovery=recovery,
     )
     if changed != text:
-        file = config.file.resolve()  # a link stays
+        file = config.file.resolve()  # preserves a symlink
         write_whole(file, changed, mode=file.stat().st_mode & 0o777)
     write_whole(path, enrolment.to_json())
-    set_aside += put_aside(keys, name)
-    _drawn(keys).rename(keys)
-    return Renewed(proposal, enrolment, path, set_aside)
+    set_aside += move_aside(keys, suffix)
+    _new_keys_path(keys).rename(keys)
+    return Replacement(proposal, enrolment, path, set_aside)
 
 
-def _proposal_by_store(config: Config, genesis: GenesisFile, node_id: bytes | None) -> str:
-    """Make the proposal from this node's ledger, or from the genesis if that is lost or another."""
+def _proposal_from_store(config: Config, genesis: GenesisFile, node_id: bytes | None) -> str:
+    """Build the proposal from the local ledger, or from the genesis if the store is unusable."""
     data = config.path(config.node.data)
     if data.exists():
         with suppress(StoreCorrupt), closing(LevelStore(data)) as store:
             if store.get(store_keys.GENESIS_MARK) == genesis.genesis_bytes:
-                return proposal_for(config, StateView(store), node_id)
-    return proposal_for(config, genesis_state(genesis.genesis), node_id)
+                return admission_proposal(config, StateView(store), node_id)
+    return admission_proposal(config, genesis_state(genesis.genesis), node_id)
 
 
-def proposal_for(config: Config, view: View, node_id: bytes | None) -> str:
-    """Return what to propose for the new node, as arguments of `concordat consortium propose`.
+def admission_proposal(config: Config, view: View, node_id: bytes | None) -> str:
+    """Return the arguments of `concordat consortium propose` that admit the new node.
 
-    view: the newest state that is known here. node_id: of the old node. It is named only if its
-    department has several, because the ledger may have replaced it since.
+    Args:
+        view: The latest state known locally.
+        node_id: The old node. It appears in the proposal only if its department has several nodes,
+            because it may since have been replaced on the ledger.
     """
     department = config.node.department
     file = enrolment_path(config.base, department).name
-    known = member(view, department)
-    if is_hosted(config) or (known is not None and not known.nodes):
+    department_state = get_member(view, department)
+    if is_hosted(config) or (department_state is not None and not department_state.nodes):
         return f"admit-node {file}"
-    nodes = () if known is None else known.nodes
+    nodes = () if department_state is None else department_state.nodes
     old = department
     if node_id is not None and node_id in nodes and len(nodes) > 1:
         old, nodes = node_id.hex(), (node_id,)
-    votes = not set(nodes).isdisjoint(target_voters(view))
-    return f"replace-node {old} {file}{' --votes' * votes}"
+    is_voter = not set(nodes).isdisjoint(get_target_voters(view))
+    return f"replace-node {old} {file}{' --votes' * is_voter}"
 
 
-def _old_identity(keys: Path, data: Path, *, force: bool) -> Identity | None:
-    """Load the old node's keys. Returns None if they are lost. Raises if the node has to stay."""
+def _load_old_identity(keys: Path, data: Path, *, force: bool) -> Identity | None:
+    """Load the old keys, or return None if they are lost. Raises if they must not be replaced."""
     try:
         old = load_identity(keys)
     except KeysLost:
@@ -162,42 +177,50 @@ def _old_identity(keys: Path, data: Path, *, force: bool) -> Identity | None:
             raise
         if data.exists():
             with suppress(StoreCorrupt):
-                LevelStore(data).close()  # nobody else has it open
+                LevelStore(data).close()  # fails if the node is running
         return None
-    _check_spent(keys, data, force=force)
+    _check_replaceable(keys, data, force=force)
     return old
 
 
-def _fresh_identity(keys: Path, vault: Path) -> Identity:
-    """Draw new keys beside the old ones, and return them.
+def _generate_identity(keys: Path, vault: Path) -> Identity:
+    """Generate new keys next to the old ones, or reuse those from an earlier attempt.
 
-    Keys that an earlier try has drawn stay. They get the old secret if it is there now, and the
-    file MADE if it opens a vault. Raises IdentityInvalid or Unavailable.
+    The old secret is copied if it is available, along with the marker file that says it has a
+    vault.
     """
-    drawn = _drawn(keys)
-    if not (drawn / "checkpoint.key").exists():
-        create_identity(drawn)
+    new_keys = _new_keys_path(keys)
+    if not (new_keys / "checkpoint.key").exists():
+        create_identity(new_keys)
     with suppress(KeysLost):
-        write_secret(drawn / "secret.key", read_secret(keys / "secret.key"))
-        if vault.is_dir() or (keys / MADE).exists():
-            write_whole(drawn / MADE, b"", mode=0o600)
-    return load_identity(drawn)
+        write_secret(new_keys / "secret.key", read_secret(keys / "secret.key"))
+        if vault.is_dir() or (keys / MARKER_FILE).exists():
+            write_whole(new_keys / MARKER_FILE, b"", mode=0o600)
+    return load_identity(new_keys)
 
 
-def _drawn(keys: Path) -> Path:
+def _new_keys_path(keys: Path) -> Path:
     return keys.with_name(keys.name + ".new")
 
 
-def _spent_name(node_id: bytes) -> str:
-    return f"spent-{node_id.hex()[:16]}"
+def _disabled_suffix(node_id: bytes) -> str:
+    return f"disabled-{node_id.hex()[:16]}"
 
 
-def described(config: Config, genesis: Genesis, node_id: bytes | None) -> tuple[str, str | None]:
-    """Return the department's title and this node's address, None if nothing names it.
+def find_title_and_address(
+    config: Config, genesis: Genesis, node_id: bytes | None
+) -> tuple[str, str | None]:
+    """Look up the department's title and this node's address, which is None if unknown.
 
-    The node's last enrolment has both, even if the department joined later. Without that file, the
-    genesis may have them. node_id: None if it is lost; then the department's only node is meant.
-    Raises ConfigInvalid if neither names the department, or Malformed.
+    The node's last enrolment file is tried first, because it also covers departments that joined
+    later. The fallback is the genesis.
+
+    Args:
+        node_id: None if the keys are lost, which selects the department's only node.
+
+    Raises:
+        ConfigInvalid: Neither file lists the department.
+        Malformed: The enrolment file cannot be parsed.
     """
     name = config.node.department
     path = enrolment_path(config.base, name)
@@ -213,75 +236,93 @@ def described(config: Config, genesis: Genesis, node_id: bytes | None) -> tuple[
             )
             return entry.title, next(addresses, None)
     raise ConfigInvalid(
-        f"neither the genesis nor {path} names the department {name}",
-        remedy="Put the enrolment with which it joined there, then try again. If nobody has it: "
-        "`concordat-node init` with `--join` in a new folder makes another one.",
+        f"neither the genesis nor {path} lists the department {name}",
+        remedy=(
+            "Put the department's enrolment file at that path and try again. If it is lost, "
+            "create a new one with `concordat-node init` and `--join` in a new directory."
+        ),
     )
 
 
-def moved(config: Config, text: bytes, *, before: str | None, address: str) -> bytes:
-    """Return the text of node.toml for a node that peers reach under another address.
+def update_rpc_address(
+    config: Config, text: bytes, *, old_address: str | None, address: str
+) -> bytes:
+    """Return the content of node.toml, updated for a new peer address.
 
-    The node listens on the new port, unless the old one was forwarded to another port. If
-    `rpc.address` is set, it becomes the new address. text: of the present node.toml. before: the
-    old address, None if there was none. Raises ConfigInvalid if the text cannot be changed.
+    `rpc.listen` gets the new port, unless the old port was forwarded to a different one.
+    `rpc.address` is updated only if it was set.
+
+    Args:
+        text: The current content of node.toml.
+        old_address: None if there was none.
+
+    Raises:
+        ConfigInvalid: The file cannot be edited automatically.
     """
     host, _, port = config.rpc.listen.rpartition(":")
-    if before is None or before.rpartition(":")[2] == port:
+    if old_address is None or old_address.rpartition(":")[2] == port:
         port = address.rpartition(":")[2]
-    wanted = {"listen": f"{host}:{port}", "address": config.rpc.address and address}
+    settings = {"listen": f"{host}:{port}", "address": config.rpc.address and address}
     changed = text.decode("utf-8")
-    for name, value in wanted.items():
+    for name, value in settings.items():
         if value != getattr(config.rpc, name):
-            changed = _with(changed, "rpc", name, value)
+            changed = _set_toml_string(changed, "rpc", name, value)
     return changed.encode("utf-8")
 
 
-def _with(text: str, part: str, name: str, value: str) -> str:
-    """Set a text in a section of a configuration. Raises ConfigInvalid."""
+def _set_toml_string(text: str, table: str, name: str, value: str) -> str:
+    """Set a string in a TOML table, leaving the rest of the text intact. Raises ConfigInvalid."""
     line = f"{name} = {json.dumps(value)}"
-    header = re.search(rf"^[ \t]*\[[ \t]*{part}[ \t]*\].*$", text, re.M)
+    header = re.search(rf"^[ \t]*\[[ \t]*{table}[ \t]*\].*$", text, re.M)
     if header is None:
-        changed = f"{text.rstrip()}\n\n[{part}]\n{line}\n"
+        changed = f"{text.rstrip()}\n\n[{table}]\n{line}\n"
     else:
         section, *others = re.split(r"^(?=[ \t]*\[)", text[header.end() :], maxsplit=1, flags=re.M)
         section = re.sub(rf"^[ \t]*{name}[ \t]*=.*\n?", "", section, flags=re.M)
         changed = "".join((text[: header.end()], f"\n{line}", section, *others))
     with suppress(tomllib.TOMLDecodeError):
-        if tomllib.loads(changed)[part][name] == value:
+        if tomllib.loads(changed)[table][name] == value:
             return changed
     raise ConfigInvalid(
-        f"{part}.{name} cannot be changed to {value!r}, as node.toml is written",
-        remedy="Leave --rpc-address out. Then set rpc.listen and rpc.address there.",
+        f"cannot set {table}.{name} to {value!r} automatically in node.toml",
+        remedy="Omit --rpc-address, then set rpc.listen and rpc.address by hand.",
     )
 
 
-def put_aside(folder: Path, name: str) -> tuple[Path, ...]:
-    """Rename a folder, if it exists. Returns its new path. Raises IdentityInvalid, Unavailable."""
-    if not folder.exists():
+def move_aside(path: Path, suffix: str) -> tuple[Path, ...]:
+    """Append `suffix` to a path's name, and return the new path, or nothing if it does not exist.
+
+    Raises:
+        IdentityInvalid: The new path already exists.
+        Unavailable: The rename failed.
+    """
+    if not path.exists():
         return ()
-    aside = folder.with_name(f"{folder.name}.{name}")
+    aside = path.with_name(f"{path.name}.{suffix}")
     if aside.exists():
-        raise IdentityInvalid(f"{aside} is there already", remedy="Move it elsewhere.")
+        raise IdentityInvalid(f"{aside} already exists", remedy="Move it elsewhere.")
     try:
-        folder.rename(aside)
-        sync_folder(folder.parent)
+        path.rename(aside)
+        sync_folder(path.parent)
     except OSError as error:
         raise Unavailable(
-            f"{folder} cannot be set aside: {error.strerror}",
-            remedy="If it is a mount point, mount the folder above it instead; then try again.",
+            f"{path} cannot be set aside: {error.strerror}",
+            remedy="If it is a mount point, mount its parent directory instead and try again.",
         ) from None
     return (aside,)
 
 
-def _check_spent(keys: Path, data: Path, *, force: bool) -> None:
-    """Check that the old node neither runs nor can run again.
+def _check_replaceable(keys: Path, data: Path, *, force: bool) -> None:
+    """Check that the old node is not running and, unless `force` is set, cannot run again.
 
-    force: it need not be known that it cannot. Raises StoreInUse, StoreMissing, StillGood.
+    Raises:
+        StoreInUse: The node is running.
+        StoreMissing: The store is missing, but the key is not disabled.
+        IdentityStillUsable: Both the key and the store are usable.
     """
     with closing(WatermarkFile(keys / "watermark")) as watermark:
         mark = watermark.read()
-    willing = force or read_spent(keys) is not None
+    may_replace = force or read_spent(keys) is not None
     try:
         check_store_there(data, keys=keys)
         if data.exists():
@@ -290,7 +331,7 @@ def _check_spent(keys: Path, data: Path, *, force: bool) -> None:
     except (StoreCorrupt, StoreBehind):
         return
     except StoreMissing:
-        if not willing:
+        if not may_replace:
             raise
-    if not willing:
-        raise StillGood(f"the keys in {keys} are in use and not spent: nothing was changed")
+    if not may_replace:
+        raise IdentityStillUsable(f"the keys in {keys} are still usable: nothing was changed")

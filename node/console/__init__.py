@@ -1,36 +1,34 @@
-"""Pages for people in the browser: `/console` for the department, and some pages for everybody.
+"""The server-rendered web UI: `/console` for officials, and the public `/verify` and `/my-data`.
 
-The pages call the same functions as the routes of `node.http`, and have no rule of their own. To
-add a page, write a module with a function and a `WebPage`, and name the module in `pages.py`:
+Views call the same functions as the API routes in `node.http` and enforce no rules of their own.
+Start with `app` (routing, error handling, security headers) and `page_context` (what a view gets).
 
-    def _readers(visit: Visit) -> Shown:
-        grants = list_grants(visit.service, visit.token, ...)      # the function of the route
-        return visit.show("readers.html", grants=grants.items)
+To add a page, write a view module and list its `PAGES` in `views/__init__.py`:
 
-    _WHO = ("steward", "auditor")
-    PAGES = (WebPage("/console/readers", _readers, roles=_WHO, menu=N_("Readers")),)
+    def _show_grants(ctx: PageContext) -> PageResponse:
+        grants = list_grants(ctx.department, ctx.token, ...)  # the API route's function
+        return ctx.render("grants.html", grants=grants.items)
 
-and `templates/readers.html`:
+    PAGES = (WebPage("/console/grants", _show_grants, roles=("steward",), menu_label=N_("Grants")),)
+
+Then add `templates/grants.html`:
 
     {% extends "base.html" %}
-    {% block title %}{{ _("Readers") }}{% endblock %}
+    {% block title %}{{ _("Grants") }}{% endblock %}
     {% block content %}<div class="head"><h1>…</h1></div> <section class="part">…{% endblock %}
 
-A plain function runs in a thread and may read the store. A coroutine runs on the event loop, as
-pages that write need it. Raise `Problem` for every error: the frame shows it with its remedy.
-A form posts to its page's own address and holds `{{ csrf_field }}`. `visit.sent` is then true, and
-`visit.typed` has its fields. End such a request with `visit.go(address)`. Fill the form from
-`typed`, so that nothing typed is lost when the page is shown again.
+The path must match `CONSOLE_PATHS` in `node/http/admission.py`. A synchronous view runs in a worker
+thread and may read the store. An async view runs on the event loop, which writing to the ledger
+requires. Raise `Problem` for any error; it is rendered with its remedy.
 
-Each address has to fit `CONSOLE_PATHS` of `node/http/admission.py`.
+A form posts to its page's own URL and includes `{{ csrf_field }}`. The view then finds
+`ctx.submitted` set and the fields in `ctx.form`, and returns `ctx.redirect(url)` on success. Fill
+the inputs from `form`, so that no input is lost when the page is shown again.
 
-In templates: `_("…")`, `{% trans %}`, `department(name)`, `seal(certificate)`, and the filters
-`date`, `moment`, `ago`, `number`. Texts are English; `make words` collects them for translation in
-`locale/zh_Hans.po`. Styles are in `static/style.css`. Scripts are modules in `static/`, which a
-page names in its block `head`: `<script type="module" src="{{ static("name.js") }}"></script>`.
-
-`{{ proven(…) }}` puts a seal beside a fact that the ledger proves (`templates/seal.html`).
-
-Modules: `frame` addresses, errors, headers · `visit` a request of a person · `words` languages ·
-`drawing` seals · `signin` sessions · `pages` the list of all pages.
+Templates can use `_("…")`, `{% trans %}`, `department(name)` and the filters that `app` registers,
+such as `date`, `datetime`, `ago` and `number`. An undefined name is an error. `{{ proof_seal(…) }}`
+puts a seal beside a fact that the ledger proves (`templates/seal.html`). Source texts are English;
+`make words` extracts them to `locale/zh_Hans.po`. Styles are in `static/style.css`. Scripts are ES
+modules in `static/`, which a page loads in its `head` block:
+`<script type="module" src="{{ static("name.js") }}"></script>`.
 """

@@ -1,4 +1,4 @@
-"""The frame of all pages: addresses, languages, templates, errors, and the headers of answers."""
+"""The console's ASGI application: routing, templates, error pages and security headers."""
 
 import inspect
 import re
@@ -21,29 +21,35 @@ from starlette.responses import HTMLResponse, PlainTextResponse, RedirectRespons
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
-from contracts.consortium import member, node
+from contracts.consortium import get_member, get_node
 from ledger.checkpoints import Certificate
 from node.console import csrf, login, post_redirect
-from node.console.grant_cache import OpenGrants
-from node.console.i18n import LANGUAGES, Translator, choose, in_order, inside
-from node.console.inquiry_cache import KnownQuestions
+from node.console.grant_cache import GrantCache
+from node.console.i18n import (
+    LANGUAGES,
+    Translator,
+    negotiate_language,
+    nest_quotes,
+    strip_bidi_controls,
+)
+from node.console.inquiry_cache import InquiryCache
 from node.console.oidc import OpenIdProvider
-from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage, tidied
-from node.console.post_redirect import FormAnswers, WrittenPage
+from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, normalize_form
+from node.console.post_redirect import RenderedPage, RenderedPageStore
 from node.console.pseudonyms import Pseudonyms
-from node.console.quorum_svg import seal
-from node.console.sessions import COOKIE, Session, Sessions
+from node.console.quorum_svg import draw_seal
+from node.console.sessions import SESSION_COOKIE, Session, Sessions
 from node.console.views import PAGES, my_data
 from node.console.views.city import iso_day
 from node.errors import StatsNotReady, Unavailable
-from node.http.pagination import snapshot_of
+from node.http.pagination import open_snapshot
 from node.http.problems import PROBLEMS, Problem
 from node.storage.leveldb import StateView
 from node.tasks.department import Department
 
-HERE = Path(__file__).parent
+PACKAGE_DIR = Path(__file__).parent
 
-HEADERS = {
+PAGE_HEADERS = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; "
     "img-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
     "frame-ancestors 'none'",
@@ -52,20 +58,20 @@ HEADERS = {
     "Referrer-Policy": "same-origin",
     "Vary": "Cookie, Accept-Language, Sec-Fetch-Site",
 }
-"""Headers of every page, beside those of every answer (`node.http.problems.SAFE_HEADERS`)."""
+"""Headers that every page gets in addition to those that `node.http.problems` sets."""
 
 LANGUAGE_COOKIE = "concordat-language"
-LANGUAGE_S = 365 * 24 * 3_600
+LANGUAGE_COOKIE_AGE_S = 365 * 24 * 3_600
 
-KINDS = {
+MEDIA_TYPES = {
     ".css": "text/css; charset=utf-8",
     ".js": "text/javascript; charset=utf-8",
     ".json": "application/json",
     ".svg": "image/svg+xml",
 }
-"""Media types of the files in `static/`."""
+"""Media types of the files in `static/`, by suffix."""
 
-FORM_TYPE = "application/x-www-form-urlencoded"
+FORM_MEDIA_TYPE = "application/x-www-form-urlencoded"
 FORM_FIELDS_MAX = 2_000
 
 ANONYMOUS_THREADS_MAX = 2
@@ -76,250 +82,275 @@ log = structlog.get_logger("concordat")
 Result = TypeVar("Result")
 
 COOKIE_BYTES_MAX = 4_096
-"""Size up to which browsers keep a cookie (RFC 6265 §6.1)."""
+"""Largest cookie that browsers are required to store (RFC 6265 §6.1)."""
 
 
 class Console:
-    """The ASGI application of the pages. `node.http.admission` dispatches to it."""
+    """The ASGI application that serves the pages. `node.http.admission` dispatches to it."""
 
-    def __init__(self, service: Department) -> None:
-        """Read templates, words and static files. Takes a fraction of a second."""
-        self._service = service
-        config = service.node.config
-        sessions = Sessions(service)
-        self._people = Pseudonyms(config.path(config.node.spool), service.author.identity)
-        self._open_grants = OpenGrants()
-        self._questions = KnownQuestions()
-        self._answers = FormAnswers()
+    def __init__(self, department: Department) -> None:
+        """Load templates, translations and static files. Takes a fraction of a second."""
+        self._department = department
+        config = department.node.config
+        sessions = Sessions(department)
+        self._pseudonyms = Pseudonyms(config.path(config.node.spool), department.signer.identity)
+        self._open_grants = GrantCache()
+        self._inquiries = InquiryCache()
+        self._rendered_pages = RenderedPageStore()
         self._anonymous_threads = CapacityLimiter(ANONYMOUS_THREADS_MAX)
         provider = None
         if config.console.issuer:
-            provider = OpenIdProvider(config, self._people, sessions.signer)
-        self.entrance = login.Login(sessions, provider)
-        self.lists = my_data.Lists(sessions.signer, self._questions)
+            provider = OpenIdProvider(config, self._pseudonyms, sessions.signer)
+        self.authenticator = login.Authenticator(sessions, provider)
+        self.subject_sessions = my_data.SubjectSessions(sessions.signer, self._inquiries)
         zone = config.console.time_zone
-        self._words = {tag: Translator(tag, ZoneInfo(zone) if zone else None) for tag in LANGUAGES}
-        files = [path for path in sorted((HERE / "static").iterdir()) if path.suffix in KINDS]
+        self._translators = {
+            tag: Translator(tag, ZoneInfo(zone) if zone else None) for tag in LANGUAGES
+        }
+        files = [
+            path
+            for path in sorted((PACKAGE_DIR / "static").iterdir())
+            if path.suffix in MEDIA_TYPES
+        ]
         self._files = {path.name: path.read_bytes() for path in files}
         version = sha256(b"".join(self._files.values())).hexdigest()[:12]
-        self._static = f"/console/static/{version}/"
-        self._templates = {tag: self._environment(words) for tag, words in self._words.items()}
+        self._static_url = f"/console/static/{version}/"
+        self._templates = {
+            tag: self._build_environment(translator)
+            for tag, translator in self._translators.items()
+        }
         routes = [
-            Route(page.path, partial(self._page, page), methods=["GET", "POST"]) for page in PAGES
+            Route(page.path, partial(self._serve_page, page), methods=["GET", "POST"])
+            for page in PAGES
         ]
-        routes.append(Route("/console/static/{version}/{name}", self._file))
+        routes.append(Route("/console/static/{version}/{name}", self._serve_static))
         self._router = Router(routes, redirect_slashes=False)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve a request for a page."""
+        """Serve a page request."""
         try:
-            scope["app"] = self  # so that the router raises its errors to here
+            scope["app"] = self  # makes the router raise HTTPException instead of responding itself
             await self._router(scope, receive, send)
         except HTTPException as error:
-            kind = {404: "not-found", 405: "wrong-method"}.get(error.status_code)
+            kind = {404: "not-found", 405: "method-not-allowed"}.get(error.status_code)
             problem = Problem(kind, "") if kind else Problem("invalid-request", str(error.detail))
-            await self.refuse(problem, scope, receive, send)
+            await self.send_error_page(problem, scope, receive, send)
 
-    async def refuse(self, problem: Problem, scope: Scope, receive: Receive, send: Send) -> None:
-        """Answer a problem as a page."""
-        visit = self._visit(Request(scope, receive))
-        answer = await self.in_thread(visit, self._written, visit, _problem_page(visit, problem))
-        if problem.retry_after_ms is not None:
-            answer.headers["Retry-After"] = str(max(1, problem.retry_after_ms // 1000))
-        await answer(scope, receive, send)
-
-    async def refuse_briefly(
+    async def send_error_page(
         self, problem: Problem, scope: Scope, receive: Receive, send: Send
     ) -> None:
-        """Answer a problem that soon passes by a short text, without a thread."""
-        visit = self._visit(Request(scope, receive))
-        known = PROBLEMS[problem.kind]
-        reason = visit.words.told(known.meaning).striptags()
-        text = f"{reason} {visit._('Try again a moment later.')}"
-        answer = self._with_headers(visit, PlainTextResponse(text, known.status))
-        answer.headers["Retry-After"] = "1"
-        await answer(scope, receive, send)
+        """Respond with an error page."""
+        ctx = self._build_context(Request(scope, receive))
+        response = await self.run_in_thread(
+            ctx, self._build_response, ctx, _problem_page(ctx, problem)
+        )
+        if problem.retry_after_ms is not None:
+            response.headers["Retry-After"] = str(max(1, problem.retry_after_ms // 1000))
+        await response(scope, receive, send)
 
-    def visitor(self, cookies: str) -> Session | None:
+    async def send_plain_error(
+        self, problem: Problem, scope: Scope, receive: Receive, send: Send
+    ) -> None:
+        """Respond to a transient problem in plain text, without using a worker thread."""
+        ctx = self._build_context(Request(scope, receive))
+        problem_type = PROBLEMS[problem.kind]
+        reason = ctx.translator.format_message(problem_type.meaning).striptags()
+        text = f"{reason} {ctx._('Try again a moment later.')}"
+        response = self._with_headers(ctx, PlainTextResponse(text, problem_type.status))
+        response.headers["Retry-After"] = "1"
+        await response(scope, receive, send)
+
+    def get_session(self, cookies: str) -> Session | None:
         """Return the session in a Cookie header (RFC 6265 §4.2.1), or None.
 
-        It runs before admission, so it parses no other cookie: a client may send thousands.
+        This runs before admission control, so it parses no other cookie: a client may send
+        thousands.
         """
-        _, has_one, rest = f"; {cookies}".rpartition(f"; {COOKIE}=")
+        _, is_present, rest = f"; {cookies}".rpartition(f"; {SESSION_COOKIE}=")
         cookie = rest[:COOKIE_BYTES_MAX].partition(";")[0].strip('"')
-        return self.entrance.sessions.find(cookie) if has_one else None
+        return self.authenticator.sessions.find(cookie) if is_present else None
 
-    def _visit(self, request: Request) -> PageContext:
-        """Describe a request: who asks, and in which language."""
-        wanted = request.query_params.get("lang") or request.cookies.get(LANGUAGE_COOKIE)
-        tag = choose(wanted, request.headers.get("accept-language", ""))
-        words = self._words[tag]
-        own = self._people, self._open_grants, self._questions
-        visit = PageContext(request, self._service, words, *own)
-        visit.halted = self._service.health.obstacle() is not None
+    def _build_context(self, request: Request) -> PageContext:
+        """Build the context of a request, with its language and session."""
+        preferred = request.query_params.get("lang") or request.cookies.get(LANGUAGE_COOKIE)
+        tag = negotiate_language(preferred, request.headers.get("accept-language", ""))
+        translator = self._translators[tag]
+        indexes = self._pseudonyms, self._open_grants, self._inquiries
+        ctx = PageContext(request, self._department, translator, *indexes)
+        ctx.is_halted = self._department.health.obstacle() is not None
         session: Session | None = request.scope.get("state", {}).get("session")
-        if session is not None and not is_persons(request):
-            _let_in(visit, session)
-        return visit
+        if session is not None and not is_my_data_request(request):
+            _attach_session(ctx, session)
+        return ctx
 
-    async def _page(self, page: WebPage, request: Request) -> Response:
-        visit = self._visit(request)
-        if visit.session is not None and request.method == "GET":
-            key = visit.query.get(post_redirect.NAME, "")
-            kept = self._answers.find(key, visit.session.kept.session_id)
-            if kept is not None:
-                return self._with_headers(visit, HTMLResponse(kept.page, kept.status))
+    async def _serve_page(self, page: WebPage, request: Request) -> Response:
+        ctx = self._build_context(request)
+        if ctx.session is not None and request.method == "GET":
+            key = ctx.query.get(post_redirect.QUERY_PARAMETER, "")
+            stored = self._rendered_pages.find(key, ctx.session.content.session_id)
+            if stored is not None:
+                return self._with_headers(ctx, HTMLResponse(stored.body, stored.status))
         try:
-            shown = await self._answer(page, visit)
-            return await self.in_thread(visit, self._written, visit, shown)
+            result = await self._dispatch(page, ctx)
+            return await self.run_in_thread(ctx, self._build_response, ctx, result)
         except Problem as problem:
-            shown = _problem_page(visit, problem)
+            result = _problem_page(ctx, problem)
         except StatsNotReady:
-            shown = _problem_page(visit, Problem("not-counted", ""))
+            result = _problem_page(ctx, Problem("statistics-not-ready", ""))
         except Unavailable:
-            shown = _problem_page(visit, Problem("disk-unavailable", ""))
+            result = _problem_page(ctx, Problem("disk-unavailable", ""))
         except ClientDisconnect:
             raise
         except Exception as error:
-            log.exception("a page failed", page=page.path, error=str(error))
-            shown = _problem_page(visit, Problem("internal-error", ""))
-        return await self.in_thread(visit, self._written, visit, shown)
+            log.exception("page handler failed", page=page.path, error=str(error))
+            result = _problem_page(ctx, Problem("internal-error", ""))
+        return await self.run_in_thread(ctx, self._build_response, ctx, result)
 
-    def _later(self, visit: PageContext, shown: PageResponse, page: bytes) -> Response:
-        """Send the browser to the answer to its form."""
-        assert visit.session is not None, "strangers get their answers at once"
-        kept = visit.session.kept
-        answer = WrittenPage(kept.person, kept.session_id, shown.status, page)
-        query = urlencode([*_query(visit), (post_redirect.NAME, self._answers.keep(answer))])
-        return RedirectResponse(f"{visit.request.url.path}?{query}", 303)
+    def _redirect_to_result(self, ctx: PageContext, result: PageResponse, body: bytes) -> Response:
+        """Store the page rendered for a form submission and redirect to it (Post/Redirect/Get)."""
+        assert ctx.session is not None, "responses to anonymous clients are not stored"
+        content = ctx.session.content
+        rendered = RenderedPage(content.user, content.session_id, result.status, body)
+        query = urlencode(
+            [*_page_query(ctx), (post_redirect.QUERY_PARAMETER, self._rendered_pages.add(rendered))]
+        )
+        return RedirectResponse(f"{ctx.request.url.path}?{query}", 303)
 
-    async def _answer(self, page: WebPage, visit: PageContext) -> PageResponse:
-        """Let the page answer if the person may see it. Raises Problem."""
-        if visit.request.method == "POST":
-            csrf.check_origin(visit.request)
-            kind = visit.request.headers.get("content-type", "").lower()
-            if "multipart" in kind:
-                # No page sends such a form. Its sender could choose any of Python's codecs.
+    async def _dispatch(self, page: WebPage, ctx: PageContext) -> PageResponse:
+        """Parse the form, check session, CSRF token and role, and call the page's handler.
+
+        Raises:
+            Problem: A check or the handler failed.
+        """
+        if ctx.request.method == "POST":
+            csrf.check_origin(ctx.request)
+            content_type = ctx.request.headers.get("content-type", "").lower()
+            if "multipart" in content_type:
+                # No page sends multipart forms, and a client could select any Python codec.
                 raise Problem("invalid-request", "")
-            raw = await visit.request.body() if kind.startswith(FORM_TYPE) else b""
-            visit.typed = await self.in_thread(visit, _parse_form, raw)
-            visit.sent = True
+            body = await ctx.request.body() if content_type.startswith(FORM_MEDIA_TYPE) else b""
+            ctx.form = await self.run_in_thread(ctx, _parse_form, body)
+            ctx.submitted = True
         headers: tuple[tuple[str, str], ...] = ()
-        if page.roles != EVERYBODY:
-            if "secret" in visit.typed:
-                session = await self.entrance.with_token(visit)
+        if page.roles != PUBLIC:
+            if "secret" in ctx.form:
+                session = await self.authenticator.sign_in_with_token(ctx)
                 if session is None:
-                    return login.ask(visit, wrong=True)
-                secure = login.is_secure(visit.request)
-                headers = (login.cookie(self.entrance.sessions.cookie(session), secure=secure),)
-                _let_in(visit, session)
-            if visit.session is None:
-                return login.ask(visit)
-            # A form of an earlier session is shown again, with everything that was typed.
-            visit.sent = visit.sent and csrf.has_valid_token(visit.typed, visit.csrf_token)
-            visit.typed = login.own(visit.typed)
-            if headers and not visit.typed:
-                to = visit.request.url.path + (f"?{visit.request.url.query}" if visit.query else "")
-                return PageResponse(address=to, status=303, headers=headers)
-            if visit.token.role not in page.roles:
+                    return login.render_sign_in(ctx, invalid_token=True)
+                secure = login.is_secure(ctx.request)
+                headers = (
+                    login.session_cookie_header(
+                        self.authenticator.sessions.cookie(session), secure=secure
+                    ),
+                )
+                _attach_session(ctx, session)
+            if ctx.session is None:
+                return login.render_sign_in(ctx)
+            # A form with an earlier session's CSRF token is redisplayed with its input.
+            ctx.submitted = ctx.submitted and csrf.has_valid_token(ctx.form, ctx.csrf_token)
+            ctx.form = login.strip_reserved_fields(ctx.form)
+            if headers and not ctx.form:
+                url = ctx.request.url.path + (f"?{ctx.request.url.query}" if ctx.query else "")
+                return PageResponse(location=url, status=303, headers=headers)
+            if ctx.token.role not in page.roles:
                 raise Problem("wrong-role", "", roles=page.roles)
-        if inspect.iscoroutinefunction(page.answer):
-            shown: PageResponse = await page.answer(visit)
+        if inspect.iscoroutinefunction(page.handler):
+            result: PageResponse = await page.handler(ctx)
         else:
-            answer: Callable[[PageContext], Any] = page.answer
-            shown = await self.in_thread(visit, answer, visit)
-        return replace(shown, headers=(*headers, *shown.headers))
+            handler: Callable[[PageContext], Any] = page.handler
+            result = await self.run_in_thread(ctx, handler, ctx)
+        return replace(result, headers=(*headers, *result.headers))
 
-    async def in_thread(
-        self, visit: PageContext, work: Callable[..., Result], *arguments: Any
+    async def run_in_thread(
+        self, ctx: PageContext, function: Callable[..., Result], *arguments: Any
     ) -> Result:
         """Run a blocking function in a worker thread."""
-        limiter = self._anonymous_threads if visit.session is None else None
-        return await to_thread.run_sync(work, *arguments, limiter=limiter)
+        limiter = self._anonymous_threads if ctx.session is None else None
+        return await to_thread.run_sync(function, *arguments, limiter=limiter)
 
-    def _written(self, visit: PageContext, shown: PageResponse) -> Response:
-        """Write the answer of a page. Blocks."""
-        answer: Response
-        if shown.address:
-            answer = RedirectResponse(shown.address, shown.status)
-        elif shown.kind:
-            answer = Response(shown.file, media_type=shown.kind)
+    def _build_response(self, ctx: PageContext, result: PageResponse) -> Response:
+        """Convert a handler's result to an HTTP response, rendering its template. Blocks."""
+        response: Response
+        if result.location:
+            response = RedirectResponse(result.location, result.status)
+        elif result.media_type:
+            response = Response(result.content, media_type=result.media_type)
         else:
-            template = self._templates[visit.words.tag].get_template(shown.template)
-            with snapshot_of(self._service) as view:
-                text = template.render(self._common(visit, view) | shown.values)
-            page = in_order(text).encode()
-            if visit.session is not None and visit.request.method == "POST":
-                answer = self._later(visit, shown, page)
+            template = self._templates[ctx.translator.tag].get_template(result.template)
+            with open_snapshot(self._department) as view:
+                text = template.render(self._template_context(ctx, view) | result.context)
+            body = strip_bidi_controls(text).encode()
+            if ctx.session is not None and ctx.request.method == "POST":
+                response = self._redirect_to_result(ctx, result, body)
             else:
-                answer = HTMLResponse(page, shown.status)
-        for name, value in shown.headers:
-            answer.headers.append(name, value)
-        return self._with_headers(visit, answer)
+                response = HTMLResponse(body, result.status)
+        for name, value in result.headers:
+            response.headers.append(name, value)
+        return self._with_headers(ctx, response)
 
-    def _with_headers(self, visit: PageContext, answer: Response) -> Response:
-        """Add the headers of every page."""
-        for name, value in (*HEADERS.items(), ("Content-Language", visit.words.tag)):
-            answer.headers[name] = value
-        if is_persons(visit.request):
-            answer.headers["Cache-Control"] = "no-store"
-        if visit.request.query_params.get("lang") == visit.words.tag:
-            answer.set_cookie(
+    def _with_headers(self, ctx: PageContext, response: Response) -> Response:
+        """Add the security and language headers."""
+        for name, value in (*PAGE_HEADERS.items(), ("Content-Language", ctx.translator.tag)):
+            response.headers[name] = value
+        if is_my_data_request(ctx.request):
+            response.headers["Cache-Control"] = "no-store"
+        if ctx.request.query_params.get("lang") == ctx.translator.tag:
+            response.set_cookie(
                 LANGUAGE_COOKIE,
-                visit.words.tag,
-                LANGUAGE_S,
-                secure=login.is_secure(visit.request),
+                ctx.translator.tag,
+                LANGUAGE_COOKIE_AGE_S,
+                secure=login.is_secure(ctx.request),
                 httponly=True,
                 samesite="lax",
             )
-        return answer
+        return response
 
-    def _common(self, visit: PageContext, view: StateView) -> dict[str, Any]:
-        """Return the values that every template has."""
-        node_ = self._service.node
+    def _template_context(self, ctx: PageContext, view: StateView) -> dict[str, Any]:
+        """Return the variables that are available in every template."""
+        local_node = self._department.node
 
-        def in_language(tag: str) -> str:
-            return f"?{urlencode([*_query(visit), ('lang', tag)])}"
+        def language_url(tag: str) -> str:
+            return f"?{urlencode([*_page_query(ctx), ('lang', tag)])}"
 
-        def department(name: str) -> str:
-            known = member(view, name)
-            return name if known is None else known.title or name
+        def department_title(name: str) -> str:
+            entry = get_member(view, name)
+            return name if entry is None else entry.title or name
 
         return {
-            "visit": visit,
-            "first_page": my_data.HOME if is_persons(visit.request) else "/console",
-            "session": visit.session,
-            "typed": visit.typed,
-            "again": visit.request.method == "POST" and not visit.sent and bool(visit.typed),
-            "csrf_field": csrf.hidden_field(visit.csrf_token),
-            "provider": self.entrance.provider is not None,
-            "here": next((page.path for page in visit.menu if _is_below(visit, page)), ""),
-            "now_ms": node_.clock.now_ms(),
-            "home": visit.service.author.department,
-            "department": department,
-            "departments": lambda names: visit._(", ").join(map(department, names)),
-            "consortium": node_.genesis.genesis.title,
-            "newest": node_.certificate,
-            "signed": partial(self._signed, view),
-            "elsewhere": sorted(node_.config.consoles.items()),
+            "ctx": ctx,
+            "home_url": my_data.HOME if is_my_data_request(ctx.request) else "/console",
+            "session": ctx.session,
+            "form": ctx.form,
+            "is_redisplayed": ctx.request.method == "POST" and not ctx.submitted and bool(ctx.form),
+            "csrf_field": csrf.hidden_field(ctx.csrf_token),
+            "has_oidc": self.authenticator.provider is not None,
+            "current_path": next((page.path for page in ctx.menu if _is_under_page(ctx, page)), ""),
+            "now_ms": local_node.clock.now_ms(),
+            "own_department": ctx.department.signer.department,
+            "department": department_title,
+            "departments": lambda names: ctx._(", ").join(map(department_title, names)),
+            "consortium": local_node.genesis.genesis.title,
+            "certificate": local_node.certificate,
+            "signatures": partial(self._signatures, view),
+            "other_consoles": sorted(local_node.config.consoles.items()),
             "languages": LANGUAGES,
-            "in_language": in_language,
+            "language_url": language_url,
         }
 
-    def _signed(self, view: StateView, certificate: Certificate) -> dict[str, bool]:
-        """Return for each voting department of today whether it signed a certificate, by title."""
-        signers = {each.node_id for each in certificate.signers}
-        found: dict[str, bool] = {}
-        for node_id in self._service.node.tip().voters.voters:
-            known = node(view, node_id)
-            if known is not None:
-                name = known.department
-                found[name] = found.get(name, False) or node_id in signers
-        return dict(sorted(found.items()))
+    def _signatures(self, view: StateView, certificate: Certificate) -> dict[str, bool]:
+        """Return, for each current voting department by name, whether it signed a certificate."""
+        signers = {signer.node_id for signer in certificate.signers}
+        signatures: dict[str, bool] = {}
+        for node_id in self._department.node.tip().voters.voters:
+            voter = get_node(view, node_id)
+            if voter is not None:
+                name = voter.department
+                signatures[name] = signatures.get(name, False) or node_id in signers
+        return dict(sorted(signatures.items()))
 
-    def _environment(self, words: Translator) -> Environment:
-        templates = Environment(
-            loader=FileSystemLoader(HERE / "templates"),
+    def _build_environment(self, translator: Translator) -> Environment:
+        environment = Environment(
+            loader=FileSystemLoader(PACKAGE_DIR / "templates"),
             autoescape=True,
             undefined=StrictUndefined,
             auto_reload=False,
@@ -327,73 +358,90 @@ class Console:
             lstrip_blocks=True,
             extensions=["jinja2.ext.i18n"],
         )
-        templates.install_gettext_translations(  # type: ignore[attr-defined]
-            words.translations, newstyle=True
+        environment.install_gettext_translations(  # type: ignore[attr-defined]
+            translator.translations, newstyle=True
         )
-        templates.policies["ext.i18n.trimmed"] = True
-        templates.globals.update(
-            words=words,
-            mark=seal([True] * 5, checked=True),
-            ring=seal,
-            static=lambda name: self._static + name,
+        environment.policies["ext.i18n.trimmed"] = True
+        environment.globals.update(
+            translator=translator,
+            logo=draw_seal([True] * 5, checked=True),
+            draw_seal=draw_seal,
+            static=lambda name: self._static_url + name,
         )
-        names = (
-            "ago clock date day last_day limits moment month number quoted reason span term told "
-            "weekday"
+        environment.filters.update(
+            ago=translator.format_relative,
+            date=translator.format_date,
+            datetime=translator.format_datetime,
+            day=translator.format_day,
+            failure_reason=translator.format_failure,
+            iso_day=iso_day,
+            label=translator.format_label,
+            last_day=translator.format_last_day,
+            limits=translator.format_limits,
+            meaning=_meaning,
+            message=translator.format_message,
+            month=translator.format_month,
+            nest_quotes=nest_quotes,
+            number=translator.format_number,
+            quoted=translator.quote,
+            remedy=_remedy,
+            term=translator.format_term,
+            time=translator.format_time,
+            weekday=translator.format_weekday,
         )
-        templates.filters.update({name: getattr(words, name) for name in [*names.split(), "word"]})
-        templates.filters.update(inside=inside, iso_day=iso_day, meaning=_meaning, remedy=_remedy)
-        return templates
+        return environment
 
-    async def _file(self, request: Request) -> Response:
-        """Serve a file of `static/`. Its address changes with its content, so browsers keep it."""
+    async def _serve_static(self, request: Request) -> Response:
+        """Serve a file from `static/`. The URL contains a content hash, which allows caching."""
         name = request.path_params["name"]
         content = self._files.get(name)
         if content is None:
             raise HTTPException(404)
         headers = {
             "Cache-Control": "public, max-age=31536000, immutable",
-            "Content-Type": KINDS[Path(name).suffix],
+            "Content-Type": MEDIA_TYPES[Path(name).suffix],
         }
         return Response(content, headers=headers)
 
 
-def is_persons(request: Request) -> bool:
-    """Return True if a page is about the person who looks at it, and not for the department.
+def is_my_data_request(request: Request) -> bool:
+    """Return whether a request is for "My data", which ignores console sessions.
 
-    She may share the browser with somebody who has a session of the department.
+    A data subject may share a browser with an official who is signed in to the console.
     """
     return f"{request.url.path}/".startswith(f"{my_data.HOME}/")
 
 
-def _query(visit: PageContext) -> list[tuple[str, str]]:
-    """Return what the address asks of the page itself."""
-    items = visit.request.query_params.multi_items()
-    return [each for each in items if each[0] not in ("lang", post_redirect.NAME)]
+def _page_query(ctx: PageContext) -> list[tuple[str, str]]:
+    """Return the query parameters, without those that the console itself handles."""
+    items = ctx.request.query_params.multi_items()
+    return [item for item in items if item[0] not in ("lang", post_redirect.QUERY_PARAMETER)]
 
 
 def _parse_form(raw: bytes) -> FormData:
-    """Read a form as browsers encode it (WHATWG URL §5.2). Blocks. Raises Problem."""
-    if re.search(rb"%(?![0-9A-Fa-f]{2})", raw):  # a megabyte of these takes a second to read
-        raise Problem("invalid-request", "a form spells a percent sign as %25")
+    """Parse a URL-encoded form (WHATWG URL §5.2). Blocks. Raises Problem if it is invalid."""
+    if re.search(rb"%(?![0-9A-Fa-f]{2})", raw):  # 1 MB of these takes a second to decode
+        raise Problem("invalid-request", "a percent sign in a form must be encoded as %25")
     try:
         fields = parse_qsl(
             raw.decode("latin-1"), keep_blank_values=True, max_num_fields=FORM_FIELDS_MAX
         )
     except ValueError:
-        raise Problem("invalid-request", f"a form has at most {FORM_FIELDS_MAX} fields") from None
-    return tidied(FormData([*fields]))
+        raise Problem(
+            "invalid-request", f"a form may have at most {FORM_FIELDS_MAX} fields"
+        ) from None
+    return normalize_form(FormData([*fields]))
 
 
-def _let_in(visit: PageContext, session: Session) -> None:
-    """Give a visit what belongs to its session."""
-    visit.session = session
-    visit.service = session.service
-    visit.menu = tuple(page for page in PAGES if page.menu and session.token.role in page.roles)
+def _attach_session(ctx: PageContext, session: Session) -> None:
+    """Attach a session, its department and its role's menu to the context."""
+    ctx.session = session
+    ctx.department = session.department
+    ctx.menu = tuple(page for page in PAGES if page.menu_label and session.token.role in page.roles)
 
 
-def _is_below(visit: PageContext, page: WebPage) -> bool:
-    path = visit.request.url.path
+def _is_under_page(ctx: PageContext, page: WebPage) -> bool:
+    path = ctx.request.url.path
     return path == page.path or path.startswith(page.path + "/")
 
 
@@ -405,6 +453,8 @@ def _remedy(problem: Problem) -> str:
     return str(problem.content()["remedy"])
 
 
-def _problem_page(visit: PageContext, problem: Problem) -> PageResponse:
-    known = PROBLEMS[problem.kind]
-    return visit.show("problem.html", status=known.status, problem=problem, known=known)
+def _problem_page(ctx: PageContext, problem: Problem) -> PageResponse:
+    problem_type = PROBLEMS[problem.kind]
+    return ctx.render(
+        "error.html", status=problem_type.status, problem=problem, problem_type=problem_type
+    )

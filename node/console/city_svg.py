@@ -1,9 +1,9 @@
-"""Draws who reads from whom. Data runs away from the register that gives it.
+"""Draws the data flows between departments as SVG, from providers to consumers.
 
-A dot is an exchange, and arrives as often as exchanges really took place. The wider a line, the
-more. Up to `FEW` departments stand on two sides, and each line ends in its purpose. Of more
-departments the registers stand in the middle and their readers on both sides; on a phone each
-register is a bar with a part for each reader. Colours and movement are in `static/style.css`.
+Each dot is one exchange, and dots arrive at the real exchange rate. Line width grows with volume.
+Up to `COLUMNS_DEPARTMENTS_MAX` departments are laid out in two columns, with one line per purpose.
+With more, providers are in the middle and consumers on both sides; on a phone, each provider is
+then a stacked bar with one segment per consumer. Colours and animation are in `static/style.css`.
 """
 
 import itertools
@@ -17,164 +17,184 @@ from typing import Literal
 
 from markupsafe import Markup, escape
 
-FEW = 12
-"""Up to so many departments stand on two sides."""
+COLUMNS_DEPARTMENTS_MAX = 12
+"""Most departments that the two-column layout shows."""
 
-LINES_MAX = 40
-"""Beyond so many lines each pair of departments has one, and then registers move to the middle."""
-
-REGISTERS_MAX = 14
-"""Registers that stand in the middle by themselves. The others share one place there."""
-
-DOTTED_MAX = 60
-"""Lines with dots, of many departments."""
-
-SPEED = 30
-"""Pixels that a dot moves in a second."""
-
-LOOP = 10_800
-"""Pixels after which all dots stand where they began: six minutes."""
-
-PERIODS = [each for each in range(12, LOOP + 1) if LOOP % each == 0]
-
-State = Literal["flows", "new", "quiet", "stuck", "refused", "lost"]
-"""State of a line.
-
-quiet: nobody asked. stuck: requests came, and none was served. refused: a rule of the ledger
-refused all of them. lost: the line would stop if its register failed.
+COLUMNS_LINES_MAX = 40
+"""Most lines in the two-column layout. More are merged per pair, and then the hub layout is used.
 """
 
-MOVING = ("flows", "new")
-STANDING = ("stuck", "lost")
+HUB_PROVIDERS_MAX = 14
+"""Most providers that the hub layout shows individually. The rest are merged into one entry."""
+
+HUB_DOTTED_MAX = 60
+"""Most lines with animated dots in the hub layout."""
+
+DOT_SPEED_PX_PER_S = 30
+"""Speed of the dots."""
+
+LOOP_PX = 10_800
+"""Distance after which the dot animation repeats: six minutes."""
+
+DOT_SPACINGS = [spacing for spacing in range(12, LOOP_PX + 1) if LOOP_PX % spacing == 0]
+
+FlowState = Literal["active", "new", "idle", "failing", "denied", "affected"]
+"""State of a flow.
+
+- active: exchanges took place.
+- new: active, but had no exchanges in the week before.
+- idle: there were no requests.
+- failing: there were requests, and none was served.
+- denied: a ledger rule denied all requests.
+- affected: the flow would stop if the selected provider failed.
+"""
+
+MOVING_STATES = ("active", "new")
+BLOCKED_STATES = ("failing", "affected")
 
 
 @dataclass(frozen=True, slots=True)
-class DrawnLine:
-    """One line. provider, consumer: titles. purpose: in words. number: exchanges in the period."""
+class Flow:
+    """One line of the diagram.
+
+    Attributes:
+        provider: Title of the providing department.
+        consumer: Title of the consuming department.
+        purpose: Human-readable purpose.
+        exchanges: Number of exchanges in the period.
+    """
 
     provider: str
     consumer: str
     purpose: str
-    number: int
-    state: State = "flows"
+    exchanges: int
+    state: FlowState = "active"
 
 
 WIDTH, PHONE_WIDTH = 1152, 350
-"""Widths of the two drawings, in pixels."""
+"""Widths of the desktop and phone diagrams, in pixels."""
 
-LINES_FROM, LINES_TO, NUMBERS, PURPOSES = 236, 700, 758, 772
-"""Where lines begin and end in a drawing of few departments, and where their texts stand."""
+LINE_START_X, LINE_END_X, COUNT_X, PURPOSE_X = 236, 700, 758, 772
+"""X coordinates of line starts, line ends, counts and purposes in the two-column layout."""
 
 
 @dataclass(frozen=True, slots=True)
-class Drawing:
-    """One drawing in the words of one language.
+class Diagram:
+    """Settings and drawing primitives for one diagram in one language.
 
-    kind: CSS classes. title: for people who do not see it. say: returns the words for a state, for
-    "gave" and for "read-by", with a number in them. span_ms: length of the period.
+    Attributes:
+        title: Accessible name, for screen readers.
+        label: Returns the translated label, with a number in it, for a state or for "served",
+            "read-by", "purposes" or "others".
+        span_ms: Length of the period.
     """
 
-    kind: str
+    css_class: str
     title: str
-    say: Callable[[str, int], str]
+    label: Callable[[str, int], str]
     span_ms: int
 
-    def period(self, number: int) -> int | None:
-        """Return the distance of two dots for so many exchanges in the period. None: too few."""
-        exact = SPEED * self.span_ms / 1000 / max(number, 1)
-        if number == 0 or exact > 1.5 * LOOP:
+    def dot_spacing(self, exchanges: int) -> int | None:
+        """Return the distance between dots for a number of exchanges, or None if too few."""
+        exact = DOT_SPEED_PX_PER_S * self.span_ms / 1000 / max(exchanges, 1)
+        if exchanges == 0 or exact > 1.5 * LOOP_PX:
             return None
-        return min(PERIODS, key=lambda each: abs(each - exact))
+        return min(DOT_SPACINGS, key=lambda spacing: abs(spacing - exact))
 
-    def dots(self, path: str, number: int, place: int) -> str:
-        """Draw the dots of a line. place: its number, so that not all begin together."""
-        step = self.period(number)
-        if step is None:
+    def draw_dots(self, path: str, exchanges: int, seed: int) -> str:
+        """Draw the dots of a line. The seed staggers the dots of different lines."""
+        spacing = self.dot_spacing(exchanges)
+        if spacing is None:
             return ""
-        begins = -(place * 233 % LOOP)
+        offset = -(seed * 233 % LOOP_PX)
         return (
-            f'<path class="dots" d="{path}" stroke-dasharray="0 {step}"'
-            f' stroke-dashoffset="{begins}"/>'
+            f'<path class="dots" d="{path}" stroke-dasharray="0 {spacing}"'
+            f' stroke-dashoffset="{offset}"/>'
         )
 
-    def svg(self, width: int, height: float, parts: Iterable[str]) -> Markup:
-        """Join the parts, which are escaped."""
-        head = (
-            f'<svg xmlns="http://www.w3.org/2000/svg" class="city {self.kind}" role="img"'
+    def to_svg(self, width: int, height: float, parts: Iterable[str]) -> Markup:
+        """Wrap already escaped elements in an `<svg>` element."""
+        opening_tag = (
+            f'<svg xmlns="http://www.w3.org/2000/svg" class="city {self.css_class}" role="img"'
             f' width="{width}" height="{height:.0f}" viewBox="0 0 {width} {height:.0f}"'
             f' aria-label="{escape(self.title)}">'
         )
-        return Markup(f"{head}{''.join(parts)}</svg>")  # noqa: S704 (escaped by text() and above)
+        return Markup(f"{opening_tag}{''.join(parts)}</svg>")  # noqa: S704 (escaped by _text())
 
 
 def draw_city(
-    flows: Sequence[DrawnLine], say: Callable[[str, int], str], *, span_ms: int, title: str
+    flows: Sequence[Flow], label: Callable[[str, int], str], *, span_ms: int, title: str
 ) -> Markup:
-    """Draw the city twice: for a desk and for a phone. The page shows one of them.
+    """Draw a desktop and a phone version of the diagram. CSS shows one of them.
 
-    say, title: as in `Drawing`. span_ms: length of the period in which `flows` were counted.
+    Args:
+        label: See `Diagram`.
+        span_ms: Length of the period in which the flows were counted.
+        title: Accessible name of the diagram.
     """
     if not flows:
         return Markup()
     departments = {flow.provider for flow in flows} | {flow.consumer for flow in flows}
-    lines = _joined(flows, say)
-    fades = " faded" if any(flow.state == "lost" for flow in flows) else ""
-    wide = Drawing("for-wide" + fades, title, say, span_ms)
-    phone = Drawing("for-phone" + fades, title, say, span_ms)
-    if len(departments) <= FEW and len(lines) <= LINES_MAX:
-        return _few(lines, wide) + _lanes(lines, phone)
-    pairs = _joined([replace(flow, purpose="") for flow in flows], say)
-    if len(departments) <= FEW and len(pairs) <= LINES_MAX:
-        return _few(pairs, wide) + _bars(pairs, phone)
-    return _many(pairs, replace(wide, kind=f"{wide.kind} many")) + _bars(pairs, phone)
+    lines = _merge_flows(flows, label)
+    faded_class = " faded" if any(flow.state == "affected" for flow in flows) else ""
+    desktop = Diagram("for-wide" + faded_class, title, label, span_ms)
+    phone = Diagram("for-phone" + faded_class, title, label, span_ms)
+    if len(departments) <= COLUMNS_DEPARTMENTS_MAX and len(lines) <= COLUMNS_LINES_MAX:
+        return _draw_columns(lines, desktop) + _draw_lanes(lines, phone)
+    pairs = _merge_flows([replace(flow, purpose="") for flow in flows], label)
+    if len(departments) <= COLUMNS_DEPARTMENTS_MAX and len(pairs) <= COLUMNS_LINES_MAX:
+        return _draw_columns(pairs, desktop) + _draw_bars(pairs, phone)
+    hub = replace(desktop, css_class=f"{desktop.css_class} many")
+    return _draw_hub(pairs, hub) + _draw_bars(pairs, phone)
 
 
-# Texts.
+# Text layout and shapes
 
 
 BOLD = 1.12
-"""How much wider bold letters are. A bold text has this many times its size."""
+"""Width of bold text relative to regular text."""
 
-LETTERS = (
+CHARACTER_WIDTHS_EM = (
     dict.fromkeys(ascii_uppercase, 0.77)
     | dict.fromkeys(" !'(),-./:;Ifijlrt|", 0.4)
     | dict.fromkeys("%@MWmw…", 1.0)
 )
-"""Widths of letters in the widest font that browsers use, in parts of its size."""
+"""Character widths in em, in the widest font that browsers use."""
 
 
-def width_of(words: str, size: float) -> float:
-    """Estimate the width of a text in pixels. Chinese characters are as wide as high."""
+def text_width(text: str, size: float) -> float:
+    """Estimate the width of a string in pixels. Chinese characters are 1 em wide."""
     return size * sum(
-        LETTERS.get(letter) or (1.0 if unicodedata.east_asian_width(letter) in "WF" else 0.63)
-        for letter in words
+        CHARACTER_WIDTHS_EM.get(character)
+        or (1.0 if unicodedata.east_asian_width(character) in "WF" else 0.63)
+        for character in text
     )
 
 
-def shortened(words: str, size: float, room: float) -> str:
-    """Cut a text so that it fits into so many pixels."""
-    if width_of(words, size) <= room:
-        return words
-    while words and width_of(words + "…", size) > room:
-        words = words[:-1]
-    return words.rstrip() + "…"
+def truncate(text: str, size: float, width_max: float) -> str:
+    """Truncate a string with an ellipsis so that it fits a width in pixels."""
+    if text_width(text, size) <= width_max:
+        return text
+    while text and text_width(text + "…", size) > width_max:
+        text = text[:-1]
+    return text.rstrip() + "…"
 
 
-def wrapped(words: str, size: float, room: float) -> list[str]:
-    """Break a name into at most two lines."""
-    if width_of(words, size) <= room:
-        return [words]
-    first, rest = "", words
+def wrap_name(text: str, size: float, width_max: float) -> list[str]:
+    """Wrap a name into at most two lines."""
+    if text_width(text, size) <= width_max:
+        return [text]
+    first, rest = "", text
     while " " in rest:
         part, _, after = rest.partition(" ")
-        if width_of(f"{first}{part}", size) > room:
+        if text_width(f"{first}{part}", size) > width_max:
             break
         first, rest = f"{first}{part} ", after
-    return [shortened(each, size, room) for each in (first.rstrip(), rest) if each]
+    return [truncate(line, size, width_max) for line in (first.rstrip(), rest) if line]
 
 
-def _text(x: float, y: float, words: object, kind: str = "") -> str:
-    return f'<text x="{x:.0f}" y="{y:.0f}" class="{kind}">{escape(words)}</text>'
+def _text(x: float, y: float, text: object, css_class: str = "") -> str:
+    return f'<text x="{x:.0f}" y="{y:.0f}" class="{css_class}">{escape(text)}</text>'
 
 
 def _curve(x1: float, y1: float, x2: float, y2: float) -> str:
@@ -189,308 +209,339 @@ def _gate(x: float, y: float, half: float) -> str:
 def _queue(x: float, y: float, count: int, size: float) -> str:
     step = 2.7 * size
     return "".join(
-        f'<circle class="queue" cx="{x + step * each:.0f}" cy="{y:.0f}" r="{size}"/>'
-        for each in range(count)
+        f'<circle class="queue" cx="{x + step * index:.0f}" cy="{y:.0f}" r="{size}"/>'
+        for index in range(count)
     )
 
 
-# Order.
+# Ordering
 
 
 @lru_cache(maxsize=16)
-def _orders(pairs: frozenset[tuple[str, str]]) -> tuple[list[str], list[str]]:
-    """Order registers and readers so that few lines cross.
+def _order_departments(pairs: frozenset[tuple[str, str]]) -> tuple[list[str], list[str]]:
+    """Order providers and consumers to reduce line crossings, by greedy pairwise swaps.
 
-    It depends on who reads from whom, not on how much. So nothing jumps while numbers change.
+    The order ignores volumes, so the layout stays stable while the counts change.
     """
-    givers = sorted({giver for giver, _ in pairs})
-    readers = sorted({reader for _, reader in pairs})
-    fewest = _crossings(givers, readers, pairs)
+    providers = sorted({provider for provider, _ in pairs})
+    consumers = sorted({consumer for _, consumer in pairs})
+    fewest = _count_crossings(providers, consumers, pairs)
     improved = True
     while improved:
         improved = False
-        for side in (givers, readers):
-            for one, other in itertools.combinations(range(len(side)), 2):
-                side[one], side[other] = side[other], side[one]
-                found = _crossings(givers, readers, pairs)
-                if found < fewest:
-                    fewest, improved = found, True
+        for side in (providers, consumers):
+            for first, second in itertools.combinations(range(len(side)), 2):
+                side[first], side[second] = side[second], side[first]
+                crossings = _count_crossings(providers, consumers, pairs)
+                if crossings < fewest:
+                    fewest, improved = crossings, True
                 else:
-                    side[one], side[other] = side[other], side[one]
-    return givers, readers
+                    side[first], side[second] = side[second], side[first]
+    return providers, consumers
 
 
-def _crossings(
-    givers: Sequence[str], readers: Sequence[str], pairs: Iterable[tuple[str, str]]
+def _count_crossings(
+    providers: Sequence[str], consumers: Sequence[str], pairs: Iterable[tuple[str, str]]
 ) -> int:
-    """Count the pairs of lines that cross."""
-    places = sorted((givers.index(giver), readers.index(reader)) for giver, reader in pairs)
+    positions = sorted(
+        (providers.index(provider), consumers.index(consumer)) for provider, consumer in pairs
+    )
     return sum(
-        one[0] < other[0] and one[1] > other[1] for one, other in itertools.combinations(places, 2)
+        first[0] < second[0] and first[1] > second[1]
+        for first, second in itertools.combinations(positions, 2)
     )
 
 
-WORST = ("lost", "stuck", "refused", "new", "flows", "quiet")
+STATES_BY_SEVERITY = ("affected", "failing", "denied", "new", "active", "idle")
 
 
-def _joined(flows: Iterable[DrawnLine], say: Callable[[str, int], str]) -> list[DrawnLine]:
-    """Join lines with the same ends and the same purpose. The worst state of them counts."""
-    groups: dict[tuple[str, str, str], list[DrawnLine]] = {}
+def _merge_flows(flows: Iterable[Flow], label: Callable[[str, int], str]) -> list[Flow]:
+    """Merge flows with the same provider, consumer and purpose. The most severe state wins."""
+    groups: dict[tuple[str, str, str], list[Flow]] = {}
     for flow in flows:
         groups.setdefault((flow.provider, flow.consumer, flow.purpose), []).append(flow)
     return [
-        DrawnLine(
+        Flow(
             provider,
             consumer,
-            purpose or say("purposes", len(parts)),
-            sum(flow.number for flow in parts),
-            min((flow.state for flow in parts), key=WORST.index),
+            purpose or label("purposes", len(parts)),
+            sum(flow.exchanges for flow in parts),
+            min((flow.state for flow in parts), key=STATES_BY_SEVERITY.index),
         )
         for (provider, consumer, purpose), parts in groups.items()
     ]
 
 
-def _most(flows: Iterable[DrawnLine]) -> int:
-    """Return the exchanges of the busiest line, at least 1."""
-    return max(1, *(flow.number for flow in flows))
+def _max_exchanges(flows: Iterable[Flow]) -> int:
+    """Return the exchange count of the busiest flow, at least 1."""
+    return max(1, *(flow.exchanges for flow in flows))
 
 
-# Few departments.
+# Layouts for few departments
 
 
-def _few(flows: Sequence[DrawnLine], drawing: Drawing) -> Markup:
-    """Draw a line for each purpose, from its register on the left to its reader on the right."""
-    givers, readers = _orders(frozenset((flow.provider, flow.consumer) for flow in flows))
-    most = _most(flows)
-    ends, words, height = _purposes(flows, givers, readers, drawing)
-    registers = []
-    for giver in givers:
-        own = sorted((flow for flow in flows if flow.provider == giver), key=ends.__getitem__)
-        thick = [
-            max(3.0, math.sqrt(flow.number / most) * 21) if flow.state in MOVING else 9.0
-            for flow in own
+def _draw_columns(flows: Sequence[Flow], diagram: Diagram) -> Markup:
+    """Draw one line per purpose, from providers on the left to consumers on the right."""
+    providers, consumers = _order_departments(
+        frozenset((flow.provider, flow.consumer) for flow in flows)
+    )
+    exchanges_max = _max_exchanges(flows)
+    ends, labels, height = _draw_consumer_column(flows, providers, consumers, diagram)
+    blocks = []
+    for provider in providers:
+        group = sorted((flow for flow in flows if flow.provider == provider), key=ends.__getitem__)
+        widths = [
+            max(3.0, math.sqrt(flow.exchanges / exchanges_max) * 21)
+            if flow.state in MOVING_STATES
+            else 9.0
+            for flow in group
         ]
-        name = wrapped(giver, 18 * BOLD, LINES_FROM - 12)
-        tall = sum(thick) + 4 * (len(own) - 1)
-        registers.append((own, thick, name, tall, max(tall, 21 * len(name) + 20)))
-    needed = sum(room for *_, room in registers)
-    height = max(height, needed + 16 * len(givers))
-    free = (height - 16 - needed) / max(1, len(givers) - 1)
+        name = wrap_name(provider, 18 * BOLD, LINE_START_X - 12)
+        bundle_height = sum(widths) + 4 * (len(group) - 1)
+        blocks.append((group, widths, name, bundle_height, max(bundle_height, 21 * len(name) + 20)))
+    needed = sum(block_height for *_, block_height in blocks)
+    height = max(height, needed + 16 * len(providers))
+    gap = (height - 16 - needed) / max(1, len(providers) - 1)
     drawn, top = [], 8.0
-    for own, thick, name, tall, room in registers:
-        parts = _named(name, own, drawing, top + (room - 21 * len(name) - 17) / 2)
-        y = top + (room - tall) / 2
-        parts.append(f'<path class="source" d="M{LINES_FROM - 3} {y:.0f}v{tall:.0f}"/>')
-        for flow, wide in zip(own, thick, strict=True):
-            path = _curve(LINES_FROM, y + wide / 2, LINES_TO, ends[flow])
-            parts.append(_line(flow, drawing, path, (LINES_FROM, y + wide / 2, wide)))
-            y += wide + 4
-        top += room + free
+    for group, widths, name, bundle_height, block_height in blocks:
+        parts = _draw_provider_label(
+            name, group, diagram, top + (block_height - 21 * len(name) - 17) / 2
+        )
+        y = top + (block_height - bundle_height) / 2
+        parts.append(f'<path class="source" d="M{LINE_START_X - 3} {y:.0f}v{bundle_height:.0f}"/>')
+        for flow, line_width in zip(group, widths, strict=True):
+            path = _curve(LINE_START_X, y + line_width / 2, LINE_END_X, ends[flow])
+            parts.append(
+                _draw_flow(flow, diagram, path, (LINE_START_X, y + line_width / 2, line_width))
+            )
+            y += line_width + 4
+        top += block_height + gap
         drawn.append(f'<g class="from">{"".join(parts)}</g>')
-    return drawing.svg(WIDTH, height, [*drawn, *words])
+    return diagram.to_svg(WIDTH, height, [*drawn, *labels])
 
 
-def _named(name: Sequence[str], own: Sequence[DrawnLine], drawing: Drawing, y: float) -> list[str]:
-    """Write a register's name, and how much it gave. y: the upper edge."""
-    alarm = " alarm" if any(flow.state == "lost" for flow in own) else ""
+def _draw_provider_label(
+    name: Sequence[str], group: Sequence[Flow], diagram: Diagram, y: float
+) -> list[str]:
+    """Draw a provider's name and its number of served requests. `y` is the top edge."""
+    alarm = " alarm" if any(flow.state == "affected" for flow in group) else ""
     parts = [_text(0, y + 16 + 21 * row, part, "name" + alarm) for row, part in enumerate(name)]
-    gave = drawing.say("gave", sum(flow.number for flow in own))
-    return [*parts, _text(0, y + 13 + 21 * len(name), gave, "fine" + alarm)]
+    served = diagram.label("served", sum(flow.exchanges for flow in group))
+    return [*parts, _text(0, y + 13 + 21 * len(name), served, "fine" + alarm)]
 
 
-TONES = {"stuck": "alarm", "lost": "alarm", "quiet": "fine", "refused": "fine"}
-"""Classes of texts about lines in these states."""
+LABEL_CLASSES = {"failing": "alarm", "affected": "alarm", "idle": "fine", "denied": "fine"}
+"""CSS class of a flow's label, by state."""
 
 
-def _purposes(
-    flows: Sequence[DrawnLine], givers: Sequence[str], readers: Sequence[str], drawing: Drawing
-) -> tuple[dict[DrawnLine, float], list[str], float]:
-    """Write the readers with what they read for. Returns where each line ends, texts and height."""
-    ends: dict[DrawnLine, float] = {}
-    words: list[str] = []
+def _draw_consumer_column(
+    flows: Sequence[Flow], providers: Sequence[str], consumers: Sequence[str], diagram: Diagram
+) -> tuple[dict[Flow, float], list[str], float]:
+    """Draw the consumers and their purposes.
+
+    Returns:
+        The y coordinate at which each flow ends, the text elements, and the total height.
+    """
+    ends: dict[Flow, float] = {}
+    labels: list[str] = []
     y = 16.0
-    for reader in readers:
-        words.append(_text(PURPOSES, y, shortened(reader, 18 * BOLD, WIDTH - PURPOSES), "name"))
-        own = [flow for flow in flows if flow.consumer == reader]
-        for flow in sorted(own, key=lambda flow: (givers.index(flow.provider), flow.purpose)):
+    for consumer in consumers:
+        labels.append(_text(PURPOSE_X, y, truncate(consumer, 18 * BOLD, WIDTH - PURPOSE_X), "name"))
+        group = [flow for flow in flows if flow.consumer == consumer]
+        for flow in sorted(group, key=lambda flow: (providers.index(flow.provider), flow.purpose)):
             y += 30
             ends[flow] = y - 5
-            kind, said = TONES.get(flow.state, ""), drawing.say(flow.state, 0)
-            size = 15 * BOLD if kind == "alarm" else 15
-            room = WIDTH - PURPOSES - width_of(said, size)
-            words.append(_text(NUMBERS, y, f"{flow.number:,}", f"end {kind}"))
-            words.append(_text(PURPOSES, y, shortened(flow.purpose, size, room) + said, kind))
+            css_class, suffix = LABEL_CLASSES.get(flow.state, ""), diagram.label(flow.state, 0)
+            size = 15 * BOLD if css_class == "alarm" else 15
+            width_max = WIDTH - PURPOSE_X - text_width(suffix, size)
+            labels.append(_text(COUNT_X, y, f"{flow.exchanges:,}", f"end {css_class}"))
+            labels.append(
+                _text(PURPOSE_X, y, truncate(flow.purpose, size, width_max) + suffix, css_class)
+            )
         y += 50
-    return ends, words, y - 38
+    return ends, labels, y - 38
 
 
-def _line(flow: DrawnLine, drawing: Drawing, path: str, begins: tuple[float, float, float]) -> str:
-    """Draw one line. begins: place of its beginning, and its width."""
-    x, y, wide = begins
-    if flow.state in MOVING:
-        line = f'<path class="flow" d="{path}" stroke-width="{wide:.1f}"/>'
-        return line + drawing.dots(path, flow.number, int(y))
-    if flow.state in STANDING:
-        line = f'<path class="stuck" d="{path}"/>{_gate(x - 3, y, wide / 2 + 2)}'
-        return line + ("" if flow.state == "lost" else _queue(x + 8, y, 5, 4))
+def _draw_flow(flow: Flow, diagram: Diagram, path: str, start: tuple[float, float, float]) -> str:
+    """Draw one flow. `start` is the x and y of its start point, and its width."""
+    x, y, line_width = start
+    if flow.state in MOVING_STATES:
+        line = f'<path class="flow" d="{path}" stroke-width="{line_width:.1f}"/>'
+        return line + diagram.draw_dots(path, flow.exchanges, int(y))
+    if flow.state in BLOCKED_STATES:
+        line = f'<path class="failing" d="{path}"/>{_gate(x - 3, y, line_width / 2 + 2)}'
+        return line + ("" if flow.state == "affected" else _queue(x + 8, y, 5, 4))
     shield = f'<path class="shield" d="M{x + 4:.0f} {y - 6:.0f}v12"/>'
-    return f'<path class="was" d="{path}"/>{shield if flow.state == "refused" else ""}'
+    return f'<path class="was" d="{path}"/>{shield if flow.state == "denied" else ""}'
 
 
-def _lanes(flows: Sequence[DrawnLine], drawing: Drawing) -> Markup:
-    """Draw a lane for each purpose, one below the other, by register."""
-    most, y = _most(flows), 0.0
+def _draw_lanes(flows: Sequence[Flow], diagram: Diagram) -> Markup:
+    """Draw one horizontal lane per purpose, grouped by provider."""
+    exchanges_max, y = _max_exchanges(flows), 0.0
     parts: list[str] = []
-    for name, own in _registers(flows).items():
+    for name, group in _group_by_provider(flows).items():
         y += 18
-        alarm = " alarm" if any(flow.state == "lost" for flow in own) else ""
-        parts.append(_text(0, y, shortened(name, 15 * BOLD, PHONE_WIDTH), "reg" + alarm))
-        for flow in sorted(own, key=lambda flow: -flow.number):
-            wide = max(3.0, math.sqrt(flow.number / most) * 14) if flow.state in MOVING else 8.0
-            y += 14 + wide / 2
-            parts.append(_line(flow, drawing, f"M4 {y:.0f}H{PHONE_WIDTH}", (4, y, wide)))
-            y += 15 + wide / 2
-            kind = "tiny " + TONES.get(flow.state, "")
-            words = f"{flow.consumer}: {flow.purpose}"
-            parts.append(_text(0, y, shortened(words, 13, PHONE_WIDTH - 60), kind))
-            parts.append(_text(PHONE_WIDTH, y, f"{flow.number:,}", f"{kind} end"))
+        alarm = " alarm" if any(flow.state == "affected" for flow in group) else ""
+        parts.append(_text(0, y, truncate(name, 15 * BOLD, PHONE_WIDTH), "reg" + alarm))
+        for flow in sorted(group, key=lambda flow: -flow.exchanges):
+            line_width = (
+                max(3.0, math.sqrt(flow.exchanges / exchanges_max) * 14)
+                if flow.state in MOVING_STATES
+                else 8.0
+            )
+            y += 14 + line_width / 2
+            parts.append(_draw_flow(flow, diagram, f"M4 {y:.0f}H{PHONE_WIDTH}", (4, y, line_width)))
+            y += 15 + line_width / 2
+            css_class = "tiny " + LABEL_CLASSES.get(flow.state, "")
+            text = f"{flow.consumer}: {flow.purpose}"
+            parts.append(_text(0, y, truncate(text, 13, PHONE_WIDTH - 60), css_class))
+            parts.append(_text(PHONE_WIDTH, y, f"{flow.exchanges:,}", f"{css_class} end"))
         y += 22
-    return drawing.svg(PHONE_WIDTH, y - 16, parts)
+    return diagram.to_svg(PHONE_WIDTH, y - 16, parts)
 
 
-# Many departments.
+# Layouts for many departments
 
 
-def _registers(flows: Iterable[DrawnLine]) -> Mapping[str, list[DrawnLine]]:
-    """Return the lines of each register, the busiest register first."""
-    found: dict[str, list[DrawnLine]] = {}
+def _group_by_provider(flows: Iterable[Flow]) -> Mapping[str, list[Flow]]:
+    """Group flows by provider. Providers with blocked flows come first, then the busiest."""
+    groups: dict[str, list[Flow]] = {}
     for flow in flows:
-        found.setdefault(flow.provider, []).append(flow)
+        groups.setdefault(flow.provider, []).append(flow)
 
     def weight(name: str) -> tuple[bool, int, str]:
-        own = found[name]
+        group = groups[name]
         return (
-            not any(flow.state in STANDING for flow in own),
-            -sum(flow.number for flow in own),
+            not any(flow.state in BLOCKED_STATES for flow in group),
+            -sum(flow.exchanges for flow in group),
             name,
         )
 
-    return {name: found[name] for name in sorted(found, key=weight)}
+    return {name: groups[name] for name in sorted(groups, key=weight)}
 
 
 @dataclass(frozen=True, slots=True)
-class Middle:
-    """Measures of many registers. most: exchanges of the busiest line. dotted: of the quietest line
-    with dots, because too many dots show nothing. ends: side of each reader, 0 or 1, and height."""
+class HubLayout:
+    """Scale and positions of the hub layout.
 
-    most: int
-    dotted: int
+    Attributes:
+        exchanges_max: Exchange count of the busiest flow.
+        dotted_min: Lowest exchange count that still gets dots. Too many dots are unreadable.
+        ends: Side (0 is left, 1 is right) and y coordinate of each consumer.
+    """
+
+    exchanges_max: int
+    dotted_min: int
     ends: Mapping[str, tuple[int, float]]
 
 
-NAMES_WIDTH, REGISTER_WIDTH, READER_HEIGHT, REGISTER_HEIGHT = 210, 184, 21, 44
-"""Measures of the drawing of many departments, in pixels."""
+NAMES_WIDTH, PROVIDER_WIDTH, CONSUMER_HEIGHT, PROVIDER_HEIGHT = 210, 184, 21, 44
+"""Dimensions of the hub layout, in pixels."""
 
 
-def _many(flows: Sequence[DrawnLine], drawing: Drawing) -> Markup:
-    """Draw registers in the middle, and their readers by name on both sides."""
-    registers = _registers(flows)
-    shown, quieter = list(registers)[:REGISTERS_MAX], list(registers)[REGISTERS_MAX:]
-    groups = {name: registers[name] for name in shown}
+def _draw_hub(flows: Sequence[Flow], diagram: Diagram) -> Markup:
+    """Draw providers in the middle and consumers, sorted by name, on both sides."""
+    providers = _group_by_provider(flows)
+    busiest, quieter = list(providers)[:HUB_PROVIDERS_MAX], list(providers)[HUB_PROVIDERS_MAX:]
+    groups = {name: providers[name] for name in busiest}
     if quieter:
-        others = drawing.say("others", len(quieter))
-        theirs = (
+        others = diagram.label("others", len(quieter))
+        merged = (
             replace(flow, provider=others, purpose="")
             for name in quieter
-            for flow in registers[name]
+            for flow in providers[name]
         )
-        groups[others] = _joined(theirs, drawing.say)
-    ends, words = _both_sides(flows)
-    numbers = sorted((flow.number for name in shown for flow in registers[name]), reverse=True)
-    middle = Middle(numbers[0] or 1, numbers[min(DOTTED_MAX, len(numbers)) - 1], ends)
+        groups[others] = _merge_flows(merged, diagram.label)
+    ends, labels = _draw_hub_consumers(flows)
+    counts = sorted((flow.exchanges for name in busiest for flow in providers[name]), reverse=True)
+    layout = HubLayout(counts[0] or 1, counts[min(HUB_DOTTED_MAX, len(counts)) - 1], ends)
 
-    def place(name: str) -> tuple[float, str]:
+    def sort_key(name: str) -> tuple[float, str]:
         return sum(ends[flow.consumer][1] for flow in groups[name]) / len(groups[name]), name
 
     rows = (len({flow.consumer for flow in flows}) + 1) // 2
-    height = max(14 + READER_HEIGHT * rows, REGISTER_HEIGHT * len(groups))
-    step = (height - REGISTER_HEIGHT) / max(1, len(groups) - 1)
+    height = max(14 + CONSUMER_HEIGHT * rows, PROVIDER_HEIGHT * len(groups))
+    step = (height - PROVIDER_HEIGHT) / max(1, len(groups) - 1)
     drawn = [
-        _register(name, groups[name], drawing, middle, 18 + number * step)
-        for number, name in enumerate(sorted(groups, key=place))
+        _draw_hub_provider(name, groups[name], diagram, layout, 18 + index * step)
+        for index, name in enumerate(sorted(groups, key=sort_key))
     ]
-    return drawing.svg(WIDTH, height, [*drawn, *words])
+    return diagram.to_svg(WIDTH, height, [*drawn, *labels])
 
 
-def _both_sides(flows: Sequence[DrawnLine]) -> tuple[dict[str, tuple[int, float]], list[str]]:
-    """Write the readers, half of them on each side. Returns their places and the texts."""
-    readers = sorted({flow.consumer for flow in flows})
-    half = (len(readers) + 1) // 2
-    ends, words = {}, []
-    for number, reader in enumerate(readers):
-        side, row = divmod(number, half)
-        y = 14.0 + READER_HEIGHT * row
-        ends[reader] = side, y - 5
-        own = [flow for flow in flows if flow.consumer == reader]
-        alarm = " alarm" if any(flow.state in STANDING for flow in own) else ""
-        name = shortened(reader, 13, NAMES_WIDTH - 50)
-        total = sum(flow.number for flow in own)
+def _draw_hub_consumers(flows: Sequence[Flow]) -> tuple[dict[str, tuple[int, float]], list[str]]:
+    """Draw half of the consumers on each side. Returns their positions and the text elements."""
+    consumers = sorted({flow.consumer for flow in flows})
+    half = (len(consumers) + 1) // 2
+    ends, labels = {}, []
+    for index, consumer in enumerate(consumers):
+        side, row = divmod(index, half)
+        y = 14.0 + CONSUMER_HEIGHT * row
+        ends[consumer] = side, y - 5
+        group = [flow for flow in flows if flow.consumer == consumer]
+        alarm = " alarm" if any(flow.state in BLOCKED_STATES for flow in group) else ""
+        name = truncate(consumer, 13, NAMES_WIDTH - 50)
+        total = sum(flow.exchanges for flow in group)
         if side:
-            words.append(_text(WIDTH - NAMES_WIDTH, y, name, "tiny" + alarm))
-            words.append(_text(WIDTH, y, f"{total:,}", "fine end"))
+            labels.append(_text(WIDTH - NAMES_WIDTH, y, name, "tiny" + alarm))
+            labels.append(_text(WIDTH, y, f"{total:,}", "fine end"))
         else:
-            words.append(_text(NAMES_WIDTH, y, name, "tiny end" + alarm))
-            words.append(_text(0, y, f"{total:,}", "fine"))
-    return ends, words
+            labels.append(_text(NAMES_WIDTH, y, name, "tiny end" + alarm))
+            labels.append(_text(0, y, f"{total:,}", "fine"))
+    return ends, labels
 
 
-def _register(name: str, flows: Sequence[DrawnLine], drawing: Drawing, at: Middle, y: float) -> str:
-    """Draw one register of many, and its lines."""
-    middle, half = WIDTH / 2, REGISTER_WIDTH / 2
-    alarm = " alarm" if any(flow.state == "lost" for flow in flows) else ""
+def _draw_hub_provider(
+    name: str, flows: Sequence[Flow], diagram: Diagram, layout: HubLayout, y: float
+) -> str:
+    """Draw one provider of the hub layout, with its flows."""
+    middle, half = WIDTH / 2, PROVIDER_WIDTH / 2
+    alarm = " alarm" if any(flow.state == "affected" for flow in flows) else ""
     parts = [
-        _text(middle, y + 1, shortened(name, 15 * BOLD, REGISTER_WIDTH - 12), "reg centre" + alarm),
-        _text(middle, y + 17, drawing.say("read-by", len(flows)), "fine centre" + alarm),
+        _text(middle, y + 1, truncate(name, 15 * BOLD, PROVIDER_WIDTH - 12), "reg centre" + alarm),
+        _text(middle, y + 17, diagram.label("read-by", len(flows)), "fine centre" + alarm),
     ]
     thin = ""
     for side, sign in enumerate((-1, 1)):
-        own = [flow for flow in flows if at.ends[flow.consumer][0] == side]
-        own.sort(key=lambda flow: at.ends[flow.consumer][1])
-        for place, flow in enumerate(own):  # lines leave in the order in which they arrive
+        group = [flow for flow in flows if layout.ends[flow.consumer][0] == side]
+        group.sort(key=lambda flow: layout.ends[flow.consumer][1])
+        for index, flow in enumerate(group):  # same order at both ends, so that lines do not cross
             x = middle + sign * half
-            y1 = y + 2 + (place - (len(own) - 1) / 2) * min(2.4, 34 / len(own))
+            y1 = y + 2 + (index - (len(group) - 1) / 2) * min(2.4, 34 / len(group))
             outside = middle + sign * (WIDTH / 2 - NAMES_WIDTH - 8)
-            path = _curve(x, y1, outside, at.ends[flow.consumer][1])
-            wide = min(10, math.sqrt(flow.number / at.most) * 10)
-            if flow.state in STANDING:
-                parts.append(_line(flow, drawing, path, (x + 3 * sign, y1, 14)))
-            elif flow.state in MOVING and wide >= 2:
-                parts.append(f'<path class="flow" d="{path}" stroke-width="{wide:.1f}"/>')
-                if at.most >= flow.number >= at.dotted:
-                    parts.append(drawing.dots(path, flow.number, place * 7 + int(y)))
-            elif flow.state in MOVING:
+            path = _curve(x, y1, outside, layout.ends[flow.consumer][1])
+            line_width = min(10, math.sqrt(flow.exchanges / layout.exchanges_max) * 10)
+            if flow.state in BLOCKED_STATES:
+                parts.append(_draw_flow(flow, diagram, path, (x + 3 * sign, y1, 14)))
+            elif flow.state in MOVING_STATES and line_width >= 2:
+                parts.append(f'<path class="flow" d="{path}" stroke-width="{line_width:.1f}"/>')
+                if layout.exchanges_max >= flow.exchanges >= layout.dotted_min:
+                    parts.append(diagram.draw_dots(path, flow.exchanges, index * 7 + int(y)))
+            elif flow.state in MOVING_STATES:
                 thin += path
     parts.append(f'<path class="flow thin" d="{thin}"/>' if thin else "")
     return f'<g class="from">{"".join(parts)}</g>'
 
 
-def _bars(flows: Sequence[DrawnLine], drawing: Drawing) -> Markup:
-    """Draw a bar for each register, with a part for each reader: the more was read, the longer."""
+def _draw_bars(flows: Sequence[Flow], diagram: Diagram) -> Markup:
+    """Draw a stacked bar per provider, with one segment per consumer in proportion to volume."""
     width, row = PHONE_WIDTH, 46
-    registers = _registers(flows)
-    most = max(sum(flow.number for flow in own) for own in registers.values()) or 1
+    providers = _group_by_provider(flows)
+    exchanges_max = max(sum(flow.exchanges for flow in group) for group in providers.values()) or 1
     parts = []
-    for place, (name, own) in enumerate(registers.items()):
-        y = 14 + row * place
-        is_standing = any(flow.state in STANDING for flow in own)
-        alarm = " alarm" if is_standing else ""
-        parts.append(_text(0, y, shortened(name, 15 * BOLD, 220), "reg" + alarm))
-        parts.append(_text(width, y, drawing.say("read-by", len(own)), "fine end" + alarm))
-        numbers = sorted((flow.number for flow in own if flow.state in MOVING), reverse=True)
-        lengths = (width * number / most for number in numbers)
-        bar = "m1 0".join(f"h{long - 1:.1f}" for long in lengths if long > 1.5)
+    for index, (name, group) in enumerate(providers.items()):
+        y = 14 + row * index
+        is_blocked = any(flow.state in BLOCKED_STATES for flow in group)
+        alarm = " alarm" if is_blocked else ""
+        parts.append(_text(0, y, truncate(name, 15 * BOLD, 220), "reg" + alarm))
+        parts.append(_text(width, y, diagram.label("read-by", len(group)), "fine end" + alarm))
+        counts = sorted(
+            (flow.exchanges for flow in group if flow.state in MOVING_STATES), reverse=True
+        )
+        lengths = (width * count / exchanges_max for count in counts)
+        bar = "m1 0".join(f"h{length - 1:.1f}" for length in lengths if length > 1.5)
         parts.append(f'<path class="bar-now" d="M0 {y + 13}{bar}"/>' if bar else "")
-        if is_standing:
-            end = width * sum(numbers) / most
+        if is_blocked:
+            end = width * sum(counts) / exchanges_max
             parts.append(_gate(end + 6, y + 13, 8) + _queue(end + 15, y + 13, 2, 3.5))
-    return drawing.svg(width, 14 + row * len(registers) - 18, parts)
+    return diagram.to_svg(width, 14 + row * len(providers) - 18, parts)

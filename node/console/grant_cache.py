@@ -1,7 +1,7 @@
-"""The grants that wait for somebody, or are in force: a list in memory for the pages.
+"""An in-memory index of the grants that are active or await an action.
 
-The ledger has no such list. So the first page reads every grant once, and later ones read only the
-blocks since then. A node without visitors keeps nothing.
+The ledger state has no such index. The first lookup scans all grants, and later lookups read only
+the blocks added since. The index stays empty until it is first used.
 """
 
 import threading
@@ -9,156 +9,168 @@ from collections.abc import Callable, Iterator
 from operator import itemgetter
 from typing import NamedTuple
 
-from contracts.grants import Grant, grant, parse_grant, turn
+from contracts.grants import Grant, get_grant, get_next_action, parse_grant
 from contracts.registry import CONTRACTS
 from contracts.state_machine import parse_tip
 from ledger import store_keys
 from ledger.blocks import parse_any_leaf
-from ledger.quotas import shared
+from ledger.quotas import select_fairly
 from ledger.records import RecordLeaf, record_of_leaf
 from ledger.types import LeafIndex
 from node.storage.leveldb import StateView
 
-LEAVES_MAX = 50_000
-"""Beyond so many new leaves, reading all grants again is quicker."""
+INCREMENTAL_LEAVES_MAX = 50_000
+"""Number of new leaves above which a full rescan is faster than an incremental update."""
 
 READ_MAX = 1_000
-"""Limit of the grants that are read for one page. Consumers share it, so nobody's requests keep
-those of others from a page, or make it slow."""
+"""Most grants loaded for one page.
 
-_KINDS = (b"grant.", b"emergency.")
-_FIRST = ("grant.request", "emergency.start")
+The limit is divided fairly among consumers, so that none can crowd out the others or slow the page.
+"""
+
+_KIND_PREFIXES = (b"grant.", b"emergency.")
+_CREATING_KINDS = ("grant.request", "emergency.start")
 _PREFIX = store_keys.STATE_VALUE + b"grant/"
 
 
-class _Brief(NamedTuple):
-    """The facts that decide whom a grant concerns.
+class _Summary(NamedTuple):
+    """The fields of a grant that lookups filter on.
 
-    departments: all of them. waits: whether somebody has to act. until_ms: Unix time of its end.
-    over_ms: Unix time from which it neither waits nor is in force.
+    Attributes:
+        departments: Consumer, provider and co-approvers.
+        awaits_action: Whether a department has to act.
+        until_ms: Unix time at which the grant expires.
+        evict_at_ms: Unix time from which the grant is neither active nor awaits an action.
     """
 
     consumer: str
     dataset: tuple[str, str]
     departments: frozenset[str]
-    waits: bool
+    awaits_action: bool
     is_approved: bool
     until_ms: int
-    over_ms: float
+    evict_at_ms: float
 
 
-class OpenGrants:
-    """The open grants of a ledger. Its methods block, and may be called in any thread."""
+class GrantCache:
+    """Index of a ledger's open grants. Methods block and are thread-safe."""
 
     def __init__(self) -> None:
-        """Begin with nothing: the first call reads the grants."""
+        """Create an empty index, which the first lookup fills."""
         self._lock = threading.Lock()
-        self._known: dict[bytes, _Brief] = {}
-        self._leaves: int | None = None
+        self._summaries: dict[bytes, _Summary] = {}
+        self._tree_size: int | None = None
 
-    def of(
+    def for_department(
         self, view: StateView, department: str, *, now_ms: int, until_ms: int
     ) -> Iterator[Grant]:
-        """Yield the grants that concern a department and wait for somebody, or end soon.
-
-        until_ms: Unix time before which a grant ends soon.
-        """
-        return self._read(
+        """Yield a department's grants that await an action or expire before `until_ms`."""
+        return self._select(
             view,
             now_ms,
-            lambda brief: (
-                department in brief.departments and (brief.waits or brief.until_ms < until_ms)
+            lambda summary: (
+                department in summary.departments
+                and (summary.awaits_action or summary.until_ms < until_ms)
             ),
         )
 
-    def waiting(self, view: StateView, *, now_ms: int) -> Iterator[Grant]:
-        """Yield the grants that wait for somebody."""
-        return self._read(view, now_ms, lambda brief: brief.waits)
+    def awaiting_action(self, view: StateView, *, now_ms: int) -> Iterator[Grant]:
+        """Yield the grants that await an action."""
+        return self._select(view, now_ms, lambda summary: summary.awaits_action)
 
     def between(
         self, view: StateView, consumer: str, provider: str, *, now_ms: int
     ) -> Iterator[Grant]:
-        """Yield the approved grants that a consumer has from a provider."""
-        return self._read(
+        """Yield the approved grants from a provider to a consumer."""
+        return self._select(
             view,
             now_ms,
-            lambda brief: (
-                brief.is_approved and (brief.consumer, brief.dataset[0]) == (consumer, provider)
+            lambda summary: (
+                summary.is_approved
+                and (summary.consumer, summary.dataset[0]) == (consumer, provider)
             ),
         )
 
-    def under(self, view: StateView, provider: str, name: str, *, now_ms: int) -> Iterator[Grant]:
-        """Yield the approved grants of a dataset."""
-        return self._read(
-            view, now_ms, lambda brief: brief.is_approved and brief.dataset == (provider, name)
-        )
-
-    def _read(
-        self, view: StateView, now_ms: int, wanted: Callable[[_Brief], bool]
+    def for_dataset(
+        self, view: StateView, provider: str, name: str, *, now_ms: int
     ) -> Iterator[Grant]:
-        """Yield up to `READ_MAX` of the wanted grants, and forget those that are over."""
-        with self._lock:
-            self._follow(view)
-            over = [each for each, brief in self._known.items() if brief.over_ms <= now_ms]
-            for grant_id in over:
-                del self._known[grant_id]
-            found = [
-                (grant_id, brief.consumer)
-                for grant_id, brief in self._known.items()
-                if wanted(brief)
-            ]
-        for grant_id, _ in shared(found, READ_MAX, owner_of=itemgetter(1)):
-            known = grant(view, grant_id)
-            if known is not None:
-                yield known
-
-    def _follow(self, view: StateView) -> None:
-        """Take in the blocks since the last call."""
-        mark = view.reader.get(store_keys.TIP_MARK)
-        leaves = 0 if mark is None else parse_tip(mark).tree_size
-        if self._leaves is None or leaves - self._leaves > LEAVES_MAX:
-            self._known = {}
-            for _, value in view.reader.scan(_PREFIX, _PREFIX[:-1] + b"0"):
-                self._take(view, parse_grant(value))
-        else:
-            for grant_id in self._changed(view, self._leaves, leaves):
-                known = grant(view, grant_id)
-                if known is not None:
-                    self._take(view, known)
-        self._leaves = max(leaves, self._leaves or 0)
-
-    def _take(self, view: StateView, known: Grant) -> None:
-        self._known.pop(known.grant_id, None)
-        waits = turn(view, known, time_ms=0)
-        if waits is None and known.status not in ("approved", "suspended"):
-            return
-        asked = known.request
-        over_ms: float = asked.valid_until_ms
-        if waits is not None:  # only an emergency that nobody confirms lapses
-            over_ms = waits.due_ms or 0 if waits.action == "confirm" else float("inf")
-        deciders = () if known.pending is None else known.pending.co_approvers
-        departments = frozenset((known.consumer, asked.provider, *known.co_approvers, *deciders))
-        self._known[known.grant_id] = _Brief(
-            known.consumer,
-            (asked.provider, asked.dataset),
-            departments,
-            waits is not None,
-            known.status == "approved",
-            asked.valid_until_ms,
-            over_ms,
+        """Yield the approved grants of a dataset."""
+        return self._select(
+            view,
+            now_ms,
+            lambda summary: summary.is_approved and summary.dataset == (provider, name),
         )
 
-    def _changed(self, view: StateView, first: int, last: int) -> Iterator[bytes]:
-        """Yield the grants that the records in these leaves are about."""
+    def _select(
+        self, view: StateView, now_ms: int, predicate: Callable[[_Summary], bool]
+    ) -> Iterator[Grant]:
+        """Yield up to `READ_MAX` matching grants, and evict those that have ended."""
+        with self._lock:
+            self._refresh(view)
+            expired_ids = [
+                key for key, summary in self._summaries.items() if summary.evict_at_ms <= now_ms
+            ]
+            for grant_id in expired_ids:
+                del self._summaries[grant_id]
+            matches = [
+                (grant_id, summary.consumer)
+                for grant_id, summary in self._summaries.items()
+                if predicate(summary)
+            ]
+        for grant_id, _ in select_fairly(matches, READ_MAX, owner_of=itemgetter(1)):
+            grant = get_grant(view, grant_id)
+            if grant is not None:
+                yield grant
+
+    def _refresh(self, view: StateView) -> None:
+        """Update the index from the blocks added since the last call."""
+        mark = view.reader.get(store_keys.TIP_MARK)
+        tree_size = 0 if mark is None else parse_tip(mark).tree_size
+        if self._tree_size is None or tree_size - self._tree_size > INCREMENTAL_LEAVES_MAX:
+            self._summaries = {}
+            for _, value in view.reader.scan(_PREFIX, _PREFIX[:-1] + b"0"):
+                self._index(view, parse_grant(value))
+        else:
+            for grant_id in self._changed_grant_ids(view, self._tree_size, tree_size):
+                grant = get_grant(view, grant_id)
+                if grant is not None:
+                    self._index(view, grant)
+        self._tree_size = max(tree_size, self._tree_size or 0)
+
+    def _index(self, view: StateView, grant: Grant) -> None:
+        self._summaries.pop(grant.grant_id, None)
+        awaited = get_next_action(view, grant, time_ms=0)
+        if awaited is None and grant.status not in ("approved", "suspended"):
+            return
+        request = grant.request
+        evict_at_ms: float = request.valid_until_ms
+        if awaited is not None:  # only an unconfirmed emergency lapses
+            evict_at_ms = awaited.due_ms or 0 if awaited.action == "confirm" else float("inf")
+        pending_approvers = () if grant.pending is None else grant.pending.co_approvers
+        departments = frozenset(
+            (grant.consumer, request.provider, *grant.co_approvers, *pending_approvers)
+        )
+        self._summaries[grant.grant_id] = _Summary(
+            grant.consumer,
+            (request.provider, request.dataset),
+            departments,
+            awaited is not None,
+            grant.status == "approved",
+            request.valid_until_ms,
+            evict_at_ms,
+        )
+
+    def _changed_grant_ids(self, view: StateView, first: int, last: int) -> Iterator[bytes]:
+        """Yield the ids of the grants that the records in a leaf range refer to."""
         start = store_keys.leaf_key(LeafIndex(first))
         for _, leaf in view.reader.scan(start, store_keys.leaf_key(LeafIndex(last))):
-            if not any(kind in leaf for kind in _KINDS):
+            if not any(kind in leaf for kind in _KIND_PREFIXES):
                 continue
             parsed = parse_any_leaf(leaf)
             if not isinstance(parsed, RecordLeaf):
                 continue
             record = record_of_leaf(parsed, leaf)
-            if record.header.kind in _FIRST:
+            if record.header.kind in _CREATING_KINDS:
                 yield record.record_id
             elif record.header.kind.startswith(("grant.", "emergency.")):
                 yield CONTRACTS[record.header.kind].body.decode(bytes(record.header.body)).grant_id

@@ -1,6 +1,7 @@
-"""Languages of the pages: texts, dates and numbers. English is the source text.
+"""Internationalization: translation, and formatting of dates and numbers.
 
-python -m node.console.i18n        collects the texts into the catalogues (`make words`)
+English is the source language. `python -m node.console.i18n` (`make words`) extracts the messages
+into the gettext catalogues.
 """
 
 import io
@@ -31,159 +32,170 @@ from node.replica.alarms import ALARMS
 from node.roles import ROLES
 
 LOCALES = {"en": "en_GB", "zh-Hans": "zh_Hans_CN"}
-"""Locales by tag, for dates and numbers."""
+"""Babel locale for dates and numbers, by language tag."""
 
 LANGUAGES = {"en": "English", "zh-Hans": "简体中文"}
-"""Languages by their tag (BCP 47), each with its own name."""
+"""Native name of each supported language, by BCP 47 tag."""
 
-FOLDER = Path(__file__).parent / "locale"
+LOCALE_DIR = Path(__file__).parent / "locale"
 
-NODE = Path(__file__).parent.parent
-"""The folder whose texts are collected."""
+SOURCE_DIR = Path(__file__).parent.parent
+"""The directory from which messages are extracted."""
 
 LATEST_MS = 253_370_764_800_000
-"""The year 9999. Records may name later times, and pages show this one instead: Python's calendar
-ends there."""
+"""A time in the year 9999, the last that Python supports. Later times are clamped to it."""
 
 
 def N_(text: str) -> str:  # noqa: N802 (gettext's name for it)
-    """Mark a text for translation where it is defined.
-
-    `Translator` translates it where it is shown.
-    """
+    """Mark a message for extraction. `Translator` translates it later, when it is displayed."""
     return text
 
 
-TURNING = re.compile("[\u202a-\u202e\u2066-\u2069]")
-"""Characters that turn the text after them around (Unicode Standard Annex 9, part 2)."""
+BIDI_CONTROLS = re.compile("[\u202a-\u202e\u2066-\u2069]")
+"""Bidirectional formatting characters (Unicode Standard Annex #9, §2)."""
 
-INSIDE = str.maketrans('“„”"', "‘‚’'")
-"""Quotation marks, and those for a quotation inside another one."""
-
-
-def in_order(page: str) -> str:
-    """Remove characters by which a text of somebody else could turn the words of a page around."""
-    return TURNING.sub("", page)
+NESTED_QUOTES = str.maketrans('“„”"', "‘‚’'")
+"""Maps double quotation marks to single ones."""
 
 
-def inside(text: str) -> str:
-    """Return a text that cannot end the quotation marks around it."""
-    return text.translate(INSIDE)
+def strip_bidi_controls(page: str) -> str:
+    """Remove bidirectional controls, with which untrusted text could reorder a page's text."""
+    return BIDI_CONTROLS.sub("", page)
+
+
+def nest_quotes(text: str) -> str:
+    """Replace double quotation marks, so that the text cannot close an enclosing quotation."""
+    return text.translate(NESTED_QUOTES)
 
 
 class Translator:
-    """One language: translates texts, and writes dates and numbers. tag: a key of `LANGUAGES`."""
+    """Translates messages and formats values for one language. Times are Unix milliseconds."""
 
     def __init__(self, tag: str, zone: tzinfo | None = None) -> None:
-        """Load the catalogue. zone: of the times shown; None is the machine's."""
+        """Load the message catalogue.
+
+        Args:
+            tag: A key of `LANGUAGES`.
+            zone: Time zone for display. None is the system's.
+        """
         self.tag = tag
         self.locale = Locale.parse(LOCALES[tag])
-        self.translations = _translations(_catalogue(Locale.parse(tag, sep="-")))
+        self.translations = _compile_catalogue(_load_catalogue(Locale.parse(tag, sep="-")))
         self._zone = zone
 
     def __call__(self, text: str, **values: object) -> str:
-        """Translate a text, and put the values in place of each `%(name)s`."""
+        """Translate a message and substitute its `%(name)s` placeholders."""
         translated = self.translations.gettext(text)
         return translated % values if values else translated
 
-    def told(self, text: str) -> Markup:
-        """Write a text of the node, with its commands, which stand between backquotes, as code.
+    def format_message(self, text: str) -> Markup:
+        """Translate a node message to HTML, rendering text in backquotes as `<code>`.
 
-        A text without translation stays English, and says so to browsers.
+        A message without a translation stays English and is marked with `lang="en"`.
         """
-        translated = self._told(text)
+        translated = self._translate_message(text)
         parts = translated.split("`")
-        written = Markup("").join(
-            Markup("<code>{}</code>").format(part) if number % 2 else part
-            for number, part in enumerate(parts)
+        html = Markup("").join(
+            Markup("<code>{}</code>").format(part) if index % 2 else part
+            for index, part in enumerate(parts)
         )
         if text and translated == text and self.tag != "en":
-            return Markup('<span lang="en">{}</span>').format(written)
-        return written
+            return Markup('<span lang="en">{}</span>').format(html)
+        return html
 
-    def _told(self, text: str) -> str:
+    def _translate_message(self, text: str) -> str:
         if not isinstance(text, LocalizedText):
             return self(text) if text else ""
         values = {
-            name: self._told(value) if isinstance(value, LocalizedText) else value
+            name: self._translate_message(value) if isinstance(value, LocalizedText) else value
             for name, value in text.values.items()
         }
         return self(text.pattern, **values)
 
-    def reason(self, code: str) -> str:
-        """Write why an exchange got no answer. A provider may give any text: that is quoted."""
-        known = REFUSALS.get(code) or FAILURES.get(code)
-        if known is not None:
-            return self(known.meaning)
-        return self(VOID_REASONS[code]) if code in VOID_REASONS else self.quoted(code)
+    def format_failure(self, code: str) -> str:
+        """Describe why an exchange failed. Unknown codes are untrusted, and therefore quoted."""
+        entry = REFUSALS.get(code) or FAILURES.get(code)
+        if entry is not None:
+            return self(entry.meaning)
+        return self(VOID_REASONS[code]) if code in VOID_REASONS else self.quote(code)
 
-    def quoted(self, text: str) -> str:
-        """Write what somebody else wrote between quotation marks."""
-        return self("“%(said)s”", said=inside(text))
+    def quote(self, text: str) -> str:
+        """Put untrusted text in quotation marks."""
+        return self("“%(said)s”", said=nest_quotes(text))
 
-    def number(self, value: float) -> str:
-        """Write a number: 12,406."""
+    def format_number(self, value: float) -> str:
+        """Format a number, such as 12,406."""
         return format_decimal(value, locale=self.locale)
 
-    def date(self, time_ms: int) -> str:
-        """Write the day of a time (Unix milliseconds), with its year if that is another one."""
-        moment = self._local(time_ms)
-        if moment.year == datetime.now(moment.tzinfo).year:
-            return str(format_datetime(moment, self._pattern("MMMd"), locale=self.locale))
-        return format_date(moment, "medium", locale=self.locale)
+    def format_date(self, time_ms: int) -> str:
+        """Format a date, omitting the year if it is the current one."""
+        local_time = self._to_local(time_ms)
+        if local_time.year == datetime.now(local_time.tzinfo).year:
+            return str(format_datetime(local_time, self._date_pattern("MMMd"), locale=self.locale))
+        return format_date(local_time, "medium", locale=self.locale)
 
-    def last_day(self, end_ms: int) -> str:
-        """Write the last day before an end, which is the first moment that is too late."""
-        return self.date(end_ms - 1)
+    def format_last_day(self, end_ms: int) -> str:
+        """Format the last day of a period, given its exclusive end."""
+        return self.format_date(end_ms - 1)
 
-    def moment(self, time_ms: int) -> str:
-        """Write day and time (Unix milliseconds)."""
-        moment = self._local(time_ms)
+    def format_datetime(self, time_ms: int) -> str:
+        """Format a date and time."""
+        local_time = self._to_local(time_ms)
         pattern = str(self.locale.datetime_formats["medium"])  # {1}, {0}
-        clock = format_time(moment, "short", locale=self.locale)
-        return pattern.format(clock, self.date(time_ms))
+        clock = format_time(local_time, "short", locale=self.locale)
+        return pattern.format(clock, self.format_date(time_ms))
 
-    def day(self, time_ms: int) -> str:
-        """Write the number of the day in its month."""
-        return str(self._local(time_ms).day)
+    def format_day(self, time_ms: int) -> str:
+        """Format the day of the month."""
+        return str(self._to_local(time_ms).day)
 
-    def month(self, time_ms: int) -> str:
-        """Write the short name of the month."""
-        return str(format_datetime(self._local(time_ms), "LLL", locale=self.locale))
+    def format_month(self, time_ms: int) -> str:
+        """Format the abbreviated month name."""
+        return str(format_datetime(self._to_local(time_ms), "LLL", locale=self.locale))
 
-    def clock(self, time_ms: int) -> str:
-        """Write the time of the day."""
-        return format_time(self._local(time_ms), "short", locale=self.locale)
+    def format_time(self, time_ms: int) -> str:
+        """Format the time of day."""
+        return format_time(self._to_local(time_ms), "short", locale=self.locale)
 
-    def term(self, name: str) -> str:
-        """Write a term of a vocabulary, as dpv:ServiceProvision, for people: Service provision."""
-        return self(_plain(name))
+    def format_term(self, name: str) -> str:
+        """Format a vocabulary term: dpv:ServiceProvision becomes "Service provision"."""
+        return self(_humanize_term(name))
 
-    def limits(self, value: Limits) -> str:
-        """Write the limits of a grant, or that there are none."""
-        said = []
+    def format_limits(self, value: Limits) -> str:
+        """Describe a grant's limits, or state that it has none."""
+        parts = []
         if value.subjects_named:
-            said.append(self("only people named in each question, no whole lists"))
+            parts.append(self("only people named in each question, no whole lists"))
         if value.exchanges_max:
-            said.append(self("at most %(count)s exchanges", count=self.number(value.exchanges_max)))
+            parts.append(
+                self("at most %(count)s exchanges", count=self.format_number(value.exchanges_max))
+            )
         if value.rows_max:
-            said.append(self("at most %(count)s rows in all", count=self.number(value.rows_max)))
+            parts.append(
+                self("at most %(count)s rows in all", count=self.format_number(value.rows_max))
+            )
         if value.subjects_max:
-            said.append(self("at most %(count)s people", count=self.number(value.subjects_max)))
+            parts.append(
+                self("at most %(count)s people", count=self.format_number(value.subjects_max))
+            )
         if value.size_bytes_max:
-            size = self.number(round(value.size_bytes_max / 1_000_000, 1))
-            said.append(self("at most %(size)s MB", size=size))
+            size = self.format_number(round(value.size_bytes_max / 1_000_000, 1))
+            parts.append(self("at most %(size)s MB", size=size))
         if value.rate is not None:
-            count, window = self.number(value.rate.exchanges), self.span(value.rate.window_ms)
-            said.append(self("%(count)s exchanges within %(window)s", count=count, window=window))
+            count, window = (
+                self.format_number(value.rate.exchanges),
+                self.format_duration(value.rate.window_ms),
+            )
+            parts.append(self("%(count)s exchanges within %(window)s", count=count, window=window))
         if value.hours is not None:
-            said.append(self.hours(value.hours))
-        return self(", ").join(said) or self("as much as it wants")
+            parts.append(self.format_hours(value.hours))
+        return self(", ").join(parts) or self("as much as it wants")
 
-    def hours(self, value: Hours) -> str:
-        """Write the part of the day in which a grant may be used."""
+    def format_hours(self, value: Hours) -> str:
+        """Describe the hours of the day in which a grant may be used."""
         start, end = (
-            f"{each // 60:02}:{each % 60:02}" for each in (value.from_minute, value.until_minute)
+            f"{minute // 60:02}:{minute % 60:02}"
+            for minute in (value.from_minute, value.until_minute)
         )
         return self(
             "only from %(start)s until %(end)s (UTC%(offset)s)",
@@ -192,81 +204,88 @@ class Translator:
             offset=value.utc_offset,
         )
 
-    def word(self, name: str) -> str:
-        """Write the class of a dataset, or the type of a field."""
-        return self(WORDS.get(name, name))
+    def format_label(self, name: str) -> str:
+        """Return the label of a data classification or field type."""
+        return self(LABELS.get(name, name))
 
-    def span(self, length_ms: int) -> str:
-        """Write a length of time, such as: 30 days."""
+    def format_duration(self, length_ms: int) -> str:
+        """Format a duration, such as "30 days"."""
         length = timedelta(milliseconds=min(length_ms, LATEST_MS))
         return format_timedelta(length, threshold=1.5, locale=self.locale)
 
     def midnight_ms(self, day: str, *, after: int = 0) -> int:
-        """Return when a day, as 2030-12-31, begins (Unix milliseconds), or a later one.
+        """Return the local midnight that starts a day, in Unix milliseconds.
 
-        after: by how many days later. Raises ValueError, OverflowError or OSError.
+        Args:
+            day: A date such as 2030-12-31.
+            after: Number of days to add.
+
+        Raises:
+            ValueError, OverflowError, OSError: The date is malformed or out of range.
         """
-        begins = datetime.strptime(day, "%Y-%m-%d").replace(tzinfo=self._zone)
-        return int((begins + timedelta(days=after)).timestamp() * 1000)
+        midnight = datetime.strptime(day, "%Y-%m-%d").replace(tzinfo=self._zone)
+        return int((midnight + timedelta(days=after)).timestamp() * 1000)
 
     def utc_offset(self) -> str:
-        """Write how far the time is ahead of UTC now, as +08:00."""
+        """Return the current UTC offset, such as +08:00."""
         return datetime.now(UTC).astimezone(self._zone).isoformat("T", "minutes")[-6:]
 
-    def weekday(self, time_ms: int) -> str:
-        """Write the short name of the day of the week."""
-        return str(format_datetime(self._local(time_ms), "EEE", locale=self.locale))
+    def format_weekday(self, time_ms: int) -> str:
+        """Format the abbreviated weekday name."""
+        return str(format_datetime(self._to_local(time_ms), "EEE", locale=self.locale))
 
-    def ago(self, time_ms: int, now_ms: int) -> str:
-        """Write how long ago, or in how long, a time is."""
+    def format_relative(self, time_ms: int, now_ms: int) -> str:
+        """Format a time relative to now, such as "3 days ago" or "in 2 hours"."""
         delta = timedelta(milliseconds=min(time_ms, LATEST_MS) - now_ms)
         return format_timedelta(delta, add_direction=True, threshold=1.5, locale=self.locale)
 
-    def _local(self, time_ms: int) -> datetime:
-        moment = datetime.fromtimestamp(min(time_ms, LATEST_MS) / 1000, UTC)
-        return moment.astimezone(self._zone)
+    def _to_local(self, time_ms: int) -> datetime:
+        local_time = datetime.fromtimestamp(min(time_ms, LATEST_MS) / 1000, UTC)
+        return local_time.astimezone(self._zone)
 
-    def _pattern(self, skeleton: str) -> str:
+    def _date_pattern(self, skeleton: str) -> str:
         return str(self.locale.datetime_skeletons[skeleton])
 
 
-def choose(wanted: str | None, accepted: str) -> str:
+def negotiate_language(preferred: str | None, accept_language: str) -> str:
     """Return the tag of the language to use.
 
-    wanted: the person's choice, a tag. accepted: the header Accept-Language.
+    Args:
+        preferred: The tag that the user selected, if any.
+        accept_language: The Accept-Language header.
     """
-    if wanted in LANGUAGES:
-        return wanted
+    if preferred in LANGUAGES:
+        return preferred
     ranked: list[tuple[float, str]] = []
-    for part in accepted.split(",")[:20]:
+    for part in accept_language.split(",")[:20]:
         tag, _, quality = part.strip().partition(";q=")
         try:
             ranked.append((-float(quality or 1), tag.lower()))
         except ValueError:
             continue
-    for _, tag in sorted(ranked, key=lambda each: each[0]):
-        for known in LANGUAGES:
-            if tag.split("-")[0] == known.split("-")[0]:
-                return known
+    for _, tag in sorted(ranked, key=lambda item: item[0]):
+        for supported in LANGUAGES:
+            if tag.split("-")[0] == supported.split("-")[0]:
+                return supported
     return "en"
 
 
-def _catalogue(locale: Locale) -> Catalog:
-    path = FOLDER / f"{locale}.po"
+def _load_catalogue(locale: Locale) -> Catalog:
+    path = LOCALE_DIR / f"{locale}.po"
     if not path.exists():
         return Catalog(locale=locale)
     with path.open("rb") as file:
         return read_po(file, locale=locale)
 
 
-def _translations(catalogue: Catalog) -> NullTranslations:
+def _compile_catalogue(catalogue: Catalog) -> NullTranslations:
     compiled = io.BytesIO()
     write_mo(compiled, catalogue)
     compiled.seek(0)
     return Translations(compiled)
 
 
-WORDS = {
+LABELS = {
     "public": N_("public data"),
     "internal": N_("internal data"),
     "personal": N_("personal data"),
@@ -278,21 +297,21 @@ WORDS = {
     "text": N_("text"),
     "timestamp": N_("date and time"),
 }
-"""Classes of datasets and types of fields, in words."""
+"""Labels of data classifications and field types."""
 
 
 VOID_REASONS = {"provider-restarted": N_("the provider's node restarted")}
-"""Meanings of the codes with which a provider voids a receipt, other than error codes."""
+"""Descriptions of the void reasons that are not also error codes."""
 
 
-def _plain(term: str) -> str:
-    """Return a term of a vocabulary in words."""
+def _humanize_term(term: str) -> str:
+    """Split a camel-case vocabulary term into words, without its prefix."""
     parts = re.findall("[A-Z]+(?![a-z])|[A-Z]?[a-z0-9]+|-", term.partition(":")[2])
     return " ".join(parts).capitalize()
 
 
-METHODS = {".py": "python", ".html": "jinja2.ext:babel_extract"}
-OPTIONS = {"newstyle_gettext": "true", "trimmed": "true"}
+EXTRACTORS = {".py": "python", ".html": "jinja2.ext:babel_extract"}
+EXTRACTOR_OPTIONS = {"newstyle_gettext": "true", "trimmed": "true"}
 KEYWORDS = {
     "_": None,
     "self": None,
@@ -301,48 +320,50 @@ KEYWORDS = {
     "gettext": None,
     "ngettext": (1, 2),
 }
-MARKS = re.compile(r"\b(_|N_|LocalizedText)\(|{% trans")
-"""A file without any of them has no texts."""
+MESSAGE_MARKERS = re.compile(r"\b(_|N_|LocalizedText)\(|{% trans")
+"""Files that do not match this pattern contain no messages and are not parsed."""
 
 
-def texts() -> Catalog:
-    """Collect all texts of the pages."""
-    found = Catalog(project="Concordat", charset="utf-8")
-    for path in sorted(NODE.rglob("*.*")):
-        if path.suffix in METHODS and MARKS.search(path.read_text(encoding="utf-8")):
-            method = METHODS[path.suffix]
-            for _, text, _, _ in extract_from_file(method, path, KEYWORDS, options=OPTIONS):
-                found.add(text)
+def extract_messages() -> Catalog:
+    """Extract all translatable messages."""
+    catalogue = Catalog(project="Concordat", charset="utf-8")
+    for path in sorted(SOURCE_DIR.rglob("*.*")):
+        if path.suffix in EXTRACTORS and MESSAGE_MARKERS.search(path.read_text(encoding="utf-8")):
+            method = EXTRACTORS[path.suffix]
+            for _, text, _, _ in extract_from_file(
+                method, path, KEYWORDS, options=EXTRACTOR_OPTIONS
+            ):
+                catalogue.add(text)
     terms = (*DEFAULT_TERMS.purposes, *DEFAULT_TERMS.legal_bases)
     settings = (rule.meaning for rule in SETTINGS.values())
-    for text in (*map(_plain, terms), *ROLES, *settings):
-        found.add(text)
+    for text in (*map(_humanize_term, terms), *ROLES, *settings):
+        catalogue.add(text)
     for rule in RULES.values():
-        found.add(rule.says)
-        found.add(rule.why)
+        catalogue.add(rule.says)
+        catalogue.add(rule.why)
     for table in (PROBLEMS, REFUSALS, FAILURES, ALARMS):
         for explained in table.values():
-            found.add(explained.meaning)
-            found.add(explained.remedy)
-    return found
+            catalogue.add(explained.meaning)
+            catalogue.add(explained.remedy)
+    return catalogue
 
 
-def collect() -> None:
-    """Bring the catalogues up to date: add new texts, and remove those that no page has."""
+def update_catalogues() -> None:
+    """Add new messages to the catalogues and remove obsolete ones."""
     for tag in LANGUAGES:
         if tag == "en":
             continue
         locale = Locale.parse(tag, sep="-")
-        path = FOLDER / f"{locale}.po"
-        known = _catalogue(locale)
-        written = Catalog(locale=locale, header_comment="", charset="utf-8", fuzzy=False)
-        for message in sorted(texts(), key=lambda each: str(each.id)):
+        path = LOCALE_DIR / f"{locale}.po"
+        existing = _load_catalogue(locale)
+        updated = Catalog(locale=locale, header_comment="", charset="utf-8", fuzzy=False)
+        for message in sorted(extract_messages(), key=lambda item: str(item.id)):
             if message.id:
-                old = known.get(message.id)
-                written.add(message.id, old.string if old else None)
+                old = existing.get(message.id)
+                updated.add(message.id, old.string if old else None)
         with path.open("wb") as file:
-            write_po(file, written, width=100, omit_header=True)
+            write_po(file, updated, width=100, omit_header=True)
 
 
 if __name__ == "__main__":
-    collect()
+    update_catalogues()

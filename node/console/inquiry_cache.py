@@ -1,8 +1,8 @@
-"""The questions on the ledger: a list in memory for the pages.
+"""An in-memory index of the inquiries on the ledger.
 
-The ledger lists them by department that asks. A portal asks for all people of a city, so those of a
-few people would hide the others. The first page reads every question once, and later ones read only
-the new ones.
+The ledger lists inquiries by the department that opened them. A portal opens them for all citizens,
+so in that list a few citizens could crowd out the rest. The first lookup scans all inquiries, and
+later lookups read only the new ones.
 """
 
 import threading
@@ -11,82 +11,88 @@ from collections.abc import Iterator
 from itertools import chain, islice, zip_longest
 from operator import itemgetter
 
-from contracts.inquiries import QuestionState, question
-from contracts.state import questions_list
+from contracts.inquiries import InquiryState, get_inquiry
+from contracts.state import inquiries_list
 from ledger import store_keys
-from ledger.quotas import shared
+from ledger.quotas import select_fairly
 from node.privacy.inquiries import TOPIC
 from node.storage.leveldb import StateView
 
 READ_MAX = 500
-"""Limit of the questions that are read for one page. Those who ask share it."""
+"""Most inquiries loaded for one page, divided fairly among their senders."""
 
-_LIST = store_keys.LIST_ITEM + store_keys.place_of(questions_list())
+_LIST_PREFIX = store_keys.LIST_ITEM + store_keys.hash_key(inquiries_list())
 
 
-class KnownQuestions:
-    """The questions of a ledger. Its methods block, and may be called in any thread.
+class InquiryCache:
+    """Index of a ledger's inquiries. Methods block and are thread-safe.
 
-    Invariant: `_open` has each question without answer, and maybe some that have one by now.
+    Invariant: `_open` contains every unanswered inquiry, and possibly some that now have a reply.
     """
 
     def __init__(self) -> None:
-        """Begin with nothing: the first call reads the questions."""
+        """Create an empty index, which the first lookup fills."""
         self._lock = threading.Lock()
-        self._read = 0
+        self._indexed_count = 0
         self._open: dict[str, dict[bytes, tuple[str, bool]]] = {}
-        self._between: dict[str, deque[bytes]] = {}
-        self._offices: dict[str, set[str]] = {}
+        self._by_sender: dict[str, deque[bytes]] = {}
+        self._recipients: dict[str, set[str]] = {}
 
-    def to(self, view: StateView, department: str) -> list[QuestionState]:
-        """Return the questions that a department has not answered, the newest first.
+    def unanswered(self, view: StateView, department: str) -> list[InquiryState]:
+        """Return the inquiries that a department has not replied to, newest first.
 
-        If there are many, those that wait longest count.
+        If there are more than `READ_MAX`, the oldest are selected.
         """
         with self._lock:
-            self._follow(view)
-            waiting = self._open.get(department, {})
-            found = []
-            for question_id, _ in shared(waiting.items(), READ_MAX, owner_of=itemgetter(1)):
-                known = question(view, question_id)
-                if known is not None and known.answer is None:
-                    found.append(known)
-                elif known is not None:
-                    del waiting[question_id]
-        return found[::-1]
+            self._refresh(view)
+            open_inquiries = self._open.get(department, {})
+            inquiries = []
+            for inquiry_id, _ in select_fairly(
+                open_inquiries.items(), READ_MAX, owner_of=itemgetter(1)
+            ):
+                inquiry = get_inquiry(view, inquiry_id)
+                if inquiry is not None and inquiry.reply is None:
+                    inquiries.append(inquiry)
+                elif inquiry is not None:
+                    del open_inquiries[inquiry_id]
+        return inquiries[::-1]
 
-    def between(self, view: StateView) -> list[QuestionState]:
-        """Return the newest questions of departments to each other, the newest first."""
+    def between_departments(self, view: StateView) -> list[InquiryState]:
+        """Return the latest inquiries between departments, newest first."""
         with self._lock:
-            self._follow(view)
-            turns = zip_longest(*map(reversed, self._between.values()))
-            ids = [each for each in chain(*turns) if each is not None]
-        known = (question(view, each) for each in islice(ids, READ_MAX))
-        return sorted(filter(None, known), key=lambda each: each.act.height, reverse=True)
+            self._refresh(view)
+            interleaved = zip_longest(*map(reversed, self._by_sender.values()))
+            ids = [inquiry_id for inquiry_id in chain(*interleaved) if inquiry_id is not None]
+        inquiries = (get_inquiry(view, inquiry_id) for inquiry_id in islice(ids, READ_MAX))
+        return sorted(
+            filter(None, inquiries), key=lambda inquiry: inquiry.event.height, reverse=True
+        )
 
-    def offices(self, view: StateView, portal: str) -> list[str]:
-        """Return the departments that people asked through a portal."""
+    def recipients(self, view: StateView, portal: str) -> list[str]:
+        """Return the departments that have received citizens' inquiries through a portal."""
         with self._lock:
-            self._follow(view)
-            return sorted(self._offices.get(portal, ()))
+            self._refresh(view)
+            return sorted(self._recipients.get(portal, ()))
 
-    def _follow(self, view: StateView) -> None:
-        """Take in the questions since the last call."""
-        for known in self._since(view):
-            asked, by = known.asked, known.act.department
-            is_persons = asked.topic == TOPIC
-            if is_persons:
-                self._offices.setdefault(by, set()).add(asked.department)
+    def _refresh(self, view: StateView) -> None:
+        """Index the inquiries added since the last call."""
+        for inquiry in self._new_inquiries(view):
+            body, sender = inquiry.body, inquiry.event.department
+            is_from_subject = body.topic == TOPIC
+            if is_from_subject:
+                self._recipients.setdefault(sender, set()).add(body.department)
             else:
-                self._between.setdefault(by, deque(maxlen=READ_MAX)).append(known.question_id)
-            if known.answer is None:
-                waiting = self._open.setdefault(asked.department, {})
-                waiting[known.question_id] = by, is_persons
-            self._read += 1
+                self._by_sender.setdefault(sender, deque(maxlen=READ_MAX)).append(
+                    inquiry.inquiry_id
+                )
+            if inquiry.reply is None:
+                open_inquiries = self._open.setdefault(body.department, {})
+                open_inquiries[inquiry.inquiry_id] = sender, is_from_subject
+            self._indexed_count += 1
 
-    def _since(self, view: StateView) -> Iterator[QuestionState]:
-        start = _LIST + self._read.to_bytes(8, "big")
-        for _, question_id in view.reader.scan(start, _LIST + b"\xff" * 8):
-            known = question(view, question_id)
-            assert known is not None, "a listed question is in the state"
-            yield known
+    def _new_inquiries(self, view: StateView) -> Iterator[InquiryState]:
+        start = _LIST_PREFIX + self._indexed_count.to_bytes(8, "big")
+        for _, inquiry_id in view.reader.scan(start, _LIST_PREFIX + b"\xff" * 8):
+            inquiry = get_inquiry(view, inquiry_id)
+            assert inquiry is not None, "a listed inquiry is in the state"
+            yield inquiry

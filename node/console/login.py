@@ -1,7 +1,7 @@
-"""Sign-in and sign-out of people.
+"""Sign-in and sign-out for the console.
 
-Each page asks for the sign-in itself, under its own address. If a session ends while somebody fills
-in a form, the page for the sign-in carries along what was typed.
+The sign-in form is served at the URL of the requested page. If a session expires while the user
+fills in a form, the sign-in form carries the input along in hidden fields.
 """
 
 from starlette.datastructures import FormData
@@ -9,129 +9,148 @@ from starlette.requests import Request
 
 from node.console import csrf
 from node.console.oidc import OpenIdProvider
-from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage
-from node.console.sessions import COOKIE, Pauses, Session, Sessions
+from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
+from node.console.sessions import SESSION_COOKIE, LoginThrottle, Session, Sessions
 from node.errors import LocalizedText
 from node.http.admission import client_address
 from node.http.problems import Problem
 
-OWN_FIELDS = (csrf.FIELD, "secret")
-"""Fields of the frame, which no page gets."""
+RESERVED_FIELDS = (csrf.FIELD, "secret")
+"""Form fields that the console handles itself and never passes to a view."""
 
 
-class Login:
-    """The parts of the sign-in at one node. provider: None if people have tokens alone."""
+class Authenticator:
+    """The components that authenticate console users."""
 
     def __init__(self, sessions: Sessions, provider: OpenIdProvider | None) -> None:
-        """Join the parts."""
+        """Combine the components. `provider` is None if only token sign-in is configured."""
         self.sessions = sessions
         self.provider = provider
-        self.pauses = Pauses()
+        self.throttle = LoginThrottle()
 
-    async def with_token(self, visit: PageContext) -> Session | None:
-        """Begin a session with the token that was typed. Pauses if it is wrong."""
-        address = client_address(visit.request.scope)
-        session = self.sessions.with_token(str(visit.typed["secret"]).strip())
+    async def sign_in_with_token(self, ctx: PageContext) -> Session | None:
+        """Start a session with the submitted token. An invalid token delays the response."""
+        address = client_address(ctx.request.scope)
+        session = self.sessions.start_with_token(str(ctx.form["secret"]).strip())
         if session is None:
-            await self.pauses.wrong(address)
+            await self.throttle.record_failure(address)
         else:
-            self.pauses.right(address)
+            self.throttle.record_success(address)
         return session
 
 
-def own(typed: FormData) -> FormData:
-    """Return the fields that the page itself has."""
-    return FormData([each for each in typed.multi_items() if each[0] not in OWN_FIELDS])
+def strip_reserved_fields(form: FormData) -> FormData:
+    """Return a form without the reserved fields."""
+    return FormData([item for item in form.multi_items() if item[0] not in RESERVED_FIELDS])
 
 
-def ask(visit: PageContext, *, wrong: bool = False) -> PageResponse:
-    """Show the page for the sign-in, with everything that was typed."""
-    request = visit.request
+def render_sign_in(ctx: PageContext, *, invalid_token: bool = False) -> PageResponse:
+    """Render the sign-in form, preserving any submitted input."""
+    request = ctx.request
     if request.method == "GET" and request.headers.get("sec-fetch-site") == "cross-site":
-        return visit.show("opening.html", address=str(request.url.path), query=request.url.query)
-    carried = [(name, str(value)) for name, value in own(visit.typed).multi_items()]
-    to = request.url.path + (f"?{request.url.query}" if request.url.query else "")
-    return visit.show("signin.html", status=401, wrong=wrong, to=to, carried=carried)
+        return ctx.render("redirect.html", url=str(request.url.path), query=request.url.query)
+    hidden_fields = [
+        (name, str(value)) for name, value in strip_reserved_fields(ctx.form).multi_items()
+    ]
+    next_url = request.url.path + (f"?{request.url.query}" if request.url.query else "")
+    return ctx.render(
+        "sign_in.html",
+        status=401,
+        invalid_token=invalid_token,
+        next_url=next_url,
+        hidden_fields=hidden_fields,
+    )
 
 
-def cookie(value: str, *, secure: bool, seconds: int | None = None) -> tuple[str, str]:
-    """Return the header that sets a session's cookie. seconds: 0 deletes it, None is for as long as
-    the browser runs."""
-    age = "" if seconds is None else f"; Max-Age={seconds}"
-    more = "; Secure" if secure else ""
-    return "Set-Cookie", f"{COOKIE}={value}; Path=/; HttpOnly; SameSite=Strict{age}{more}"
+def session_cookie_header(
+    value: str, *, secure: bool, max_age_s: int | None = None
+) -> tuple[str, str]:
+    """Return the Set-Cookie header for a session.
+
+    Args:
+        max_age_s: 0 deletes the cookie. None keeps it until the browser closes.
+    """
+    age = "" if max_age_s is None else f"; Max-Age={max_age_s}"
+    secure_flag = "; Secure" if secure else ""
+    return (
+        "Set-Cookie",
+        f"{SESSION_COOKIE}={value}; Path=/; HttpOnly; SameSite=Strict{age}{secure_flag}",
+    )
 
 
 def is_secure(request: Request) -> bool:
-    """Return True if the browser uses HTTPS, also if a proxy ends it."""
+    """Return whether the browser uses HTTPS, even if a proxy terminates TLS."""
     origin = request.headers.get("origin") or request.headers.get("referer", "")
     return request.url.scheme == "https" or origin.startswith("https://")
 
 
-def _sign_in(visit: PageContext) -> PageResponse:
-    return visit.go("/console")
+def _sign_in(ctx: PageContext) -> PageResponse:
+    return ctx.redirect("/console")
 
 
-def _signed_in(visit: PageContext) -> PageResponse:
-    """End the window in which somebody signed in again for a form in another one."""
-    return visit.show("signedin.html")
+def _signed_in(ctx: PageContext) -> PageResponse:
+    """Render the last page of a sign-in that was opened in a new window to preserve a form."""
+    return ctx.render("signed_in.html")
 
 
-def _sign_out(visit: PageContext) -> PageResponse:
-    """End the session here and, if the provider wants to hear of it, there."""
-    entrance: Login = visit.request.app.entrance
-    if not visit.sent:
-        return visit.go("/console")
-    ended = visit.session
-    assert ended is not None, "the page needs a session"
-    entrance.sessions.end(ended)
-    visit.session = None
-    gone = cookie("", secure=is_secure(visit.request), seconds=0)
-    there = None
-    if entrance.provider is not None and not ended.kept.digest:
-        there = entrance.provider.sign_out_address()
-    if there is None:
-        return PageResponse(address="/console", status=303, headers=(gone,))
-    return PageResponse("opening.html", {"address": there, "query": ""}, headers=(gone,))
+def _sign_out(ctx: PageContext) -> PageResponse:
+    """End the session, and also the identity provider's session if it supports that."""
+    authenticator: Authenticator = ctx.request.app.authenticator
+    if not ctx.submitted:
+        return ctx.redirect("/console")
+    session = ctx.session
+    assert session is not None, "this page requires a session"
+    authenticator.sessions.revoke(session)
+    ctx.session = None
+    delete_cookie = session_cookie_header("", secure=is_secure(ctx.request), max_age_s=0)
+    logout_url = None
+    if authenticator.provider is not None and not session.content.digest:
+        logout_url = authenticator.provider.sign_out_url()
+    if logout_url is None:
+        return PageResponse(location="/console", status=303, headers=(delete_cookie,))
+    return PageResponse("redirect.html", {"url": logout_url, "query": ""}, headers=(delete_cookie,))
 
 
-def _take_role(visit: PageContext) -> PageResponse:
-    """Go on in another role of the same person."""
-    entrance: Login = visit.request.app.entrance
-    taken = None
-    if visit.sent and visit.session is not None:
-        taken = entrance.sessions.in_role(visit.session, str(visit.typed.get("role", "")))
-    if taken is None:
-        return visit.go("/console")
-    value = entrance.sessions.cookie(taken)
-    headers = (cookie(value, secure=is_secure(visit.request)),)
-    return PageResponse(address="/console", status=303, headers=headers)
+def _switch_role(ctx: PageContext) -> PageResponse:
+    """Switch the session to another of the user's roles."""
+    authenticator: Authenticator = ctx.request.app.authenticator
+    switched = None
+    if ctx.submitted and ctx.session is not None:
+        switched = authenticator.sessions.switch_role(ctx.session, str(ctx.form.get("role", "")))
+    if switched is None:
+        return ctx.redirect("/console")
+    value = authenticator.sessions.cookie(switched)
+    headers = (session_cookie_header(value, secure=is_secure(ctx.request)),)
+    return PageResponse(location="/console", status=303, headers=headers)
 
 
-async def _leave(visit: PageContext) -> PageResponse:
-    """Send the person to the department's provider."""
-    provider = _provider(visit)
-    address, state = await provider.begin(visit.query.get("to", ""))
-    return PageResponse(address=address, status=303, headers=(provider.state_cookie(state),))
+async def _start_oidc(ctx: PageContext) -> PageResponse:
+    """Redirect to the department's identity provider."""
+    provider = _require_provider(ctx)
+    url, state = await provider.start_sign_in(ctx.query.get("to", ""))
+    return PageResponse(location=url, status=303, headers=(provider.state_cookie_header(state),))
 
 
-async def _return(visit: PageContext) -> PageResponse:
-    """Begin a session for a person who comes back from the department's provider."""
-    provider = _provider(visit)
-    sessions: Sessions = visit.request.app.entrance.sessions
-    person = await provider.finish(visit.request)
-    if not person.roles:
-        return visit.show("norole.html", status=403, name=person.name, claims=person.claimed)
-    session = sessions.with_roles(person.actor, person.name, person.roles)
-    assert session is not None, "it begins now"
+async def _oidc_callback(ctx: PageContext) -> PageResponse:
+    """Handle the OpenID Connect callback and start a session."""
+    provider = _require_provider(ctx)
+    sessions: Sessions = ctx.request.app.authenticator.sessions
+    user = await provider.finish_sign_in(ctx.request)
+    if not user.roles:
+        return ctx.render("no_role.html", status=403, name=user.name, groups=user.groups)
+    session = sessions.start_with_roles(user.actor, user.name, user.roles)
+    assert session is not None, "a new session has not expired"
     value = sessions.cookie(session)
-    headers = (cookie(value, secure=provider.is_secure), provider.state_cookie(""))
-    # The session's cookie is for requests from this site alone, and this one came from another.
-    return PageResponse("opening.html", {"address": person.to, "query": ""}, headers=headers)
+    headers = (
+        session_cookie_header(value, secure=provider.is_secure),
+        provider.state_cookie_header(""),
+    )
+    # The cookie is SameSite=Strict and this request is cross-site, so redirect from a page.
+    return PageResponse("redirect.html", {"url": user.next_url, "query": ""}, headers=headers)
 
 
-def _provider(visit: PageContext) -> OpenIdProvider:
-    provider: OpenIdProvider | None = visit.request.app.entrance.provider
+def _require_provider(ctx: PageContext) -> OpenIdProvider:
+    provider: OpenIdProvider | None = ctx.request.app.authenticator.provider
     if provider is None:
         raise Problem("not-found", LocalizedText("people sign in with tokens here"))
     return provider
@@ -141,7 +160,7 @@ PAGES = (
     WebPage("/console/sign-in", _sign_in),
     WebPage("/console/signed-in", _signed_in),
     WebPage("/console/sign-out", _sign_out),
-    WebPage("/console/role", _take_role),
-    WebPage("/console/sign-in/department", _leave, roles=EVERYBODY),
-    WebPage("/console/sign-in/return", _return, roles=EVERYBODY),
+    WebPage("/console/role", _switch_role),
+    WebPage("/console/sign-in/department", _start_oidc, roles=PUBLIC),
+    WebPage("/console/sign-in/callback", _oidc_callback, roles=PUBLIC),
 )

@@ -1,10 +1,10 @@
-"""Mails about what waits for people of the department: decisions, answers, votes, grants that end.
+"""Email notifications about pending decisions, inquiries, votes and expiring grants.
 
-One mail has everything that is new. Each thing comes once, and once more shortly before its
-deadline. Others wrote the titles, so a mail has them on one short line, and never in its headers.
+Each email is a digest of all new items. An item is announced once, and again shortly before its
+deadline. Titles are untrusted, so they are reduced to one short line and never appear in headers.
 
-If a department has several nodes, the one with the lowest id that runs sends the mails. The others
-follow what it has announced, and take over some minutes after it has gone.
+If a department has several nodes, the running node with the lowest id sends the emails. The others
+track what it has announced, and take over a few minutes after it disappears.
 """
 
 import asyncio
@@ -20,20 +20,20 @@ import structlog
 
 from contracts import consortium
 from contracts.calendars import DAY_MS
-from contracts.consortium import departments_in_force
-from contracts.governance import open_proposals
-from contracts.grants import Grant, NextAction, grant, turn
-from ledger.quotas import shared
-from node.config import mail_addresses
-from node.console.grant_cache import OpenGrants
+from contracts.consortium import get_active_departments
+from contracts.governance import get_open_proposals
+from contracts.grants import Grant, NextAction, get_grant, get_next_action
+from ledger.quotas import select_fairly
+from node.config import split_email_addresses
+from node.console.grant_cache import GrantCache
 from node.console.i18n import N_, Translator
-from node.console.inquiry_cache import KnownQuestions
-from node.console.views.consortium import Titles
-from node.console.views.grant_history import title_of
-from node.console.views.inbox import SHOWN_MAX, SOON_MS
-from node.http.pagination import snapshot_of
-from node.http.routes.consortium import described
-from node.privacy.inquiries import ANSWER_MS, TOPIC
+from node.console.inquiry_cache import InquiryCache
+from node.console.views.consortium import DepartmentTitles
+from node.console.views.grant_history import grant_title
+from node.console.views.inbox import EXPIRING_MS, SHOWN_MAX
+from node.http.pagination import open_snapshot
+from node.http.routes.consortium import action_to_json
+from node.privacy.inquiries import REPLY_DEADLINE_MS, TOPIC
 from node.replica.errors import NodeError
 from node.replica.ports import Alarm
 from node.storage.leveldb import StateView
@@ -42,32 +42,32 @@ from node.system.periodic import run_periodically
 from node.tasks.department import Department
 from node.tasks.mail import deliver
 
-LOOK_S = 300.0
-"""Seconds between two looks at what waits. Each leaves one mail to each role at most."""
+POLL_INTERVAL_S = 300.0
+"""Interval between polls for pending items. A poll sends at most one email per role."""
 
-WAIT_S_MAX = 3_600.0
-"""Longest pause before a mail server that took no mail is tried again, in seconds."""
+BACKOFF_S_MAX = 3_600.0
+"""Longest backoff after the mail server failed to accept an email."""
 
-AGAIN_MS = 3_600_000
-"""Least time between two mails about things of the same department. So nobody can send many."""
+COOLDOWN_MS = 3_600_000
+"""Minimum interval between emails about items from one department, which prevents flooding."""
 
-LAST_MS = 2 * DAY_MS
-"""Time before a deadline from which a thing is announced for the last time."""
+REMINDER_MS = 2 * DAY_MS
+"""How long before its deadline an item's reminder is sent."""
 
-LOOKS_MISSED = 3
-"""Looks in a row that miss the node that sends the mails. At the last one, another one begins."""
+TAKEOVER_POLLS = 3
+"""Consecutive polls without a connection to the sending node, after which this one takes over."""
 
 TITLE_MAX = 100
-"""Limit of the characters of a title."""
+"""Maximum length of a title, in characters."""
 
 ANNOUNCED_FILE = "announced.json"
-"""The file in the folder `node.spool`: what was announced. Without it, all comes once more."""
+"""File in the `node.spool` directory that records announced items. If lost, all are resent."""
 
-LINKING = re.compile(r"://|(?<=[.。．｡:/@＠\\])(?=[^\W\d])|(?<=\d\.)(?=\d+\.\d)")
-"""Places of a text by which mail programs know a link, though it is in no address."""
+LINK_BREAKS = re.compile(r"://|(?<=[.。．｡:/@＠\\])(?=[^\W\d])|(?<=\d\.)(?=\d+\.\d)")
+"""Positions at which a space stops email clients from turning text into a link."""
 
-PAGES_OF = {"steward": "/console/waiting", "delegate": "/console/consortium"}
-"""The page that has everything that waits for a role."""
+ROLE_PAGES = {"steward": "/console/inbox", "delegate": "/console/consortium"}
+"""The page that lists all pending items of each role."""
 
 DECIDE = N_("A request waits for your decision")
 CHANGE = N_("A change of a grant waits for your decision")
@@ -75,28 +75,32 @@ APPROVE = N_("A request for another department’s data waits for your approval,
 ANSWER = N_("A question about your request waits for your answer")
 CONFIRM = N_("An emergency waits for your confirmation")
 REVIEW = N_("An emergency waits for your review")
-ENDS = N_("Your grant ends soon, and no renewal was asked for")
-EXPLAIN = N_("An auditor’s question waits for your answer")
-TELL = N_("A person asks why your department used their data")
+EXPIRES = N_("Your grant ends soon, and no renewal was asked for")
+AUDITOR_INQUIRY = N_("An auditor’s question waits for your answer")
+SUBJECT_INQUIRY = N_("A person asks why your department used their data")
 EXCHANGES = N_("Exchanges")
 VOTE = N_("A proposal waits for your vote")
-SUBJECT = N_("Waiting for you")
+EMAIL_SUBJECT = N_("Waiting for you")
 DEADLINE = N_("Deadline: %(day)s")
 MORE = N_("%(count)s more:")
-WHY = N_("You get one mail about each of these, and another one shortly before its deadline.")
+FOOTER = N_("You get one mail about each of these, and another one shortly before its deadline.")
 
 log = structlog.get_logger("concordat")
 
 
-class Notice(NamedTuple):
-    """A thing that waits for somebody. key: the same as long as it waits. role: of those who act.
+class Notification(NamedTuple):
+    """An item that awaits someone's action.
 
-    by: the department that made it wait. due_ms: its deadline, None if there is none. path: of its
-    page.
+    Attributes:
+        key: Identifier that is stable while the item is pending.
+        origin: The department that caused the item.
+        role: The role that has to act.
+        due_ms: The deadline, if any.
+        path: URL path of the item's page.
     """
 
     key: str
-    by: str
+    origin: str
     role: str
     sentence: str
     title: str
@@ -104,200 +108,248 @@ class Notice(NamedTuple):
     path: str
 
 
-def notices(
+def pending_notifications(
     view: StateView,
-    grants: OpenGrants,
-    questions: KnownQuestions,
-    own: str,
+    grants: GrantCache,
+    inquiries: InquiryCache,
+    own_department: str,
     *,
-    words: Translator,
+    translator: Translator,
     now_ms: int,
-) -> Iterator[Notice]:
-    """Yield everything that waits for people of a department. Blocks."""
-    for known in grants.of(view, own, now_ms=now_ms, until_ms=now_ms + SOON_MS):
-        yield from _about(view, known, own, now_ms)
-    for each in questions.to(view, own):
-        about = None if each.asked.grant_id is None else grant(view, each.asked.grant_id)
-        title = words(EXCHANGES) if about is None else title_of(view, about)
-        name, by = each.question_id.hex(), each.act.department
-        page = f"/console/questions/{name}"
-        is_persons = each.asked.topic == TOPIC
-        said, due_ms = (TELL, each.act.time_ms + ANSWER_MS) if is_persons else (EXPLAIN, None)
-        yield Notice(f"{name[:32]} explain", by, "steward", said, title, due_ms, page)
-    in_force = departments_in_force(view)
-    for proposer in in_force if own in in_force else ():
-        for proposal in open_proposals(view, proposer, time_ms=now_ms):
-            if own not in (cast.department for cast in proposal.ballots):
-                deed = Titles(()).deed(words, described(proposal.action))
+) -> Iterator[Notification]:
+    """Yield all pending items of a department. Blocks."""
+    for open_grant in grants.for_department(
+        view, own_department, now_ms=now_ms, until_ms=now_ms + EXPIRING_MS
+    ):
+        yield from _grant_notifications(view, open_grant, own_department, now_ms)
+    for inquiry in inquiries.unanswered(view, own_department):
+        grant = None if inquiry.body.grant_id is None else get_grant(view, inquiry.body.grant_id)
+        title = translator(EXCHANGES) if grant is None else grant_title(view, grant)
+        name, origin = inquiry.inquiry_id.hex(), inquiry.event.department
+        page = f"/console/inquiries/{name}"
+        is_from_subject = inquiry.body.topic == TOPIC
+        sentence, due_ms = (
+            (SUBJECT_INQUIRY, inquiry.event.time_ms + REPLY_DEADLINE_MS)
+            if is_from_subject
+            else (AUDITOR_INQUIRY, None)
+        )
+        yield Notification(f"{name[:32]} explain", origin, "steward", sentence, title, due_ms, page)
+    in_force = get_active_departments(view)
+    for proposer in in_force if own_department in in_force else ():
+        for proposal in get_open_proposals(view, proposer, time_ms=now_ms):
+            if own_department not in (ballot.department for ballot in proposal.ballots):
+                description = DepartmentTitles(()).describe_action(
+                    translator, action_to_json(proposal.action)
+                )
                 key = f"{proposal.proposal_id.hex()[:32]} vote"
-                page = PAGES_OF["delegate"]
-                yield Notice(key, proposer, "delegate", VOTE, deed, proposal.expires_ms, page)
+                page = ROLE_PAGES["delegate"]
+                yield Notification(
+                    key, proposer, "delegate", VOTE, description, proposal.expires_ms, page
+                )
 
 
-def _about(view: StateView, known: Grant, own: str, now_ms: int) -> Iterator[Notice]:
-    """Yield the notice of a grant, if it waits for this department or ends soon."""
-    found = turn(view, known, time_ms=now_ms)
-    name = known.grant_id.hex()
-    page, title = f"/console/requests/{name}", title_of(view, known)
-    if found is not None and own in found.departments:
-        # An answer begins the time of the deciders anew, and so another notice.
-        since_ms = known.requested.time_ms if known.pending is None else known.pending.clock_from_ms
-        key = f"{name[:32]} {found.action} {since_ms}"
-        said = _sentence(known, found, own)
-        yield Notice(key, known.consumer, "steward", said, title, found.due_ms, page)
+def _grant_notifications(
+    view: StateView, grant: Grant, own_department: str, now_ms: int
+) -> Iterator[Notification]:
+    """Yield a notification if a grant awaits this department's action or expires soon."""
+    awaited = get_next_action(view, grant, time_ms=now_ms)
+    name = grant.grant_id.hex()
+    page, title = f"/console/requests/{name}", grant_title(view, grant)
+    if awaited is not None and own_department in awaited.departments:
+        # An answer restarts the approvers' deadline, which causes a new notification.
+        since_ms = grant.requested.time_ms if grant.pending is None else grant.pending.clock_from_ms
+        key = f"{name[:32]} {awaited.action} {since_ms}"
+        sentence = _action_sentence(grant, awaited, own_department)
+        yield Notification(key, grant.consumer, "steward", sentence, title, awaited.due_ms, page)
         return
-    until_ms = known.request.valid_until_ms
-    is_own = known.consumer == own and known.status == "approved" and known.emergency is None
-    if is_own and known.pending is None and now_ms < until_ms < now_ms + SOON_MS:
-        yield Notice(f"{name[:32]} ends {until_ms}", own, "steward", ENDS, title, until_ms, page)
+    until_ms = grant.request.valid_until_ms
+    is_own = (
+        grant.consumer == own_department and grant.status == "approved" and grant.emergency is None
+    )
+    if is_own and grant.pending is None and now_ms < until_ms < now_ms + EXPIRING_MS:
+        yield Notification(
+            f"{name[:32]} ends {until_ms}",
+            own_department,
+            "steward",
+            EXPIRES,
+            title,
+            until_ms,
+            page,
+        )
 
 
-def _sentence(known: Grant, found: NextAction, own: str) -> str:
-    if found.action != "decide":
-        return {"answer": ANSWER, "confirm": CONFIRM, "review": REVIEW}[found.action]
-    if known.request.provider != own:
+def _action_sentence(grant: Grant, awaited: NextAction, own_department: str) -> str:
+    if awaited.action != "decide":
+        return {"answer": ANSWER, "confirm": CONFIRM, "review": REVIEW}[awaited.action]
+    if grant.request.provider != own_department:
         return APPROVE
-    return CHANGE if known.pending is not None and known.pending.version > 1 else DECIDE
+    return CHANGE if grant.pending is not None and grant.pending.version > 1 else DECIDE
 
 
-def plain(title: str) -> str:
-    """Return a title of somebody else as one short line, in which mail programs see no link."""
-    line = "".join(each if each.isprintable() else " " for each in title[: 4 * TITLE_MAX])
-    line = " ".join(LINKING.sub(" ", line).split())
+def sanitize_title(title: str) -> str:
+    """Reduce an untrusted title to one short line that email clients will not turn into a link."""
+    line = "".join(
+        character if character.isprintable() else " " for character in title[: 4 * TITLE_MAX]
+    )
+    line = " ".join(LINK_BREAKS.sub(" ", line).split())
     return line if len(line) <= TITLE_MAX else f"{line[: TITLE_MAX - 1]}…"
 
 
-class Notices:
-    """The mails of one department from this node. grants: also those of others may share it."""
+class Notifier:
+    """Sends one department's notification emails from this node."""
 
-    def __init__(self, service: Department, grants: OpenGrants) -> None:
-        """Read what was announced. An unreadable list begins anew."""
-        self._service = service
+    def __init__(self, department: Department, grants: GrantCache) -> None:
+        """Load the announced items, or start with none if their file is unreadable.
+
+        Args:
+            grants: May be shared with the notifiers of other departments.
+        """
+        self._department = department
         self._grants = grants
-        self._questions = KnownQuestions()
-        config = service.config
+        self._inquiries = InquiryCache()
+        config = department.config
         zone = config.console.time_zone
-        self._words = Translator(config.mail.language, ZoneInfo(zone) if zone else None)
+        self._translator = Translator(config.mail.language, ZoneInfo(zone) if zone else None)
         self._path = config.path(config.node.spool) / ANNOUNCED_FILE
-        self._announced = self._read()
-        self._missed = 0
-        self._mailed: dict[tuple[str, str], int] = {}
-        self._pause_s = LOOK_S
+        self._announced = self._load_announced()
+        self._missed_polls = 0
+        self._last_sent_ms: dict[tuple[str, str], int] = {}
+        self._interval_s = POLL_INTERVAL_S
 
     async def run(self) -> None:
         """Send notifications periodically, until cancelled."""
-        await run_periodically(self._look_with_backoff, interval_s=LOOK_S, delay_s=LOOK_S)
+        await run_periodically(
+            self._poll_with_backoff, interval_s=POLL_INTERVAL_S, delay_s=POLL_INTERVAL_S
+        )
 
-    async def _look_with_backoff(self) -> float:
-        """Return the seconds until the next attempt, which double after each failure."""
-        alarms, about = self._service.node.alarms, self._service.author.department
+    async def _poll_with_backoff(self) -> float:
+        """Poll once and return the seconds until the next poll (exponential backoff on failure)."""
+        alarms, department_name = self._department.node.alarms, self._department.signer.department
         try:
-            await self.look()
+            await self.poll()
         except NodeError as error:
-            self._pause_s = min(2 * self._pause_s, WAIT_S_MAX)
-            alarms.stands(Alarm("mail-unsent", f"{error}. {error.remedy}"), about=about)
+            self._interval_s = min(2 * self._interval_s, BACKOFF_S_MAX)
+            alarms.stands(Alarm("email-failed", f"{error}. {error.remedy}"), about=department_name)
         else:
-            self._pause_s = LOOK_S
-            alarms.is_over("mail-unsent", about=about)
-        return self._pause_s
+            self._interval_s = POLL_INTERVAL_S
+            alarms.is_over("email-failed", about=department_name)
+        return self._interval_s
 
-    async def look(self) -> None:
-        """Send what is new, in one mail to each role. Raises NodeError if that fails.
+    async def poll(self) -> None:
+        """Send the new items, in one email per role.
 
-        While the node is behind the ledger, it sends nothing: that may be decided already.
+        Sends nothing while the node is behind the ledger, because the items may be outdated.
+
+        Raises:
+            NodeError: An email could not be delivered.
         """
-        service = self._service
-        sender = self._sender()
-        if service.health.obstacle() is not None or sender == "unclear":
+        department = self._department
+        sender = self._current_sender()
+        if department.health.obstacle() is not None or sender == "unclear":
             return
-        now_ms = service.node.ledger_clock.now_ms()
-        found = await asyncio.to_thread(self._found, now_ms)
-        stages = {each.key: _stage(each, now_ms) for each in found}
-        kept = {  # a deadline may have moved away since
+        now_ms = department.node.ledger_clock.now_ms()
+        pending = await asyncio.to_thread(self._pending, now_ms)
+        stages = {notification.key: _stage(notification, now_ms) for notification in pending}
+        announced = {  # a deadline may have been postponed
             key: min(stage, self._announced[key])
             for key, stage in stages.items()
             if key in self._announced
         }
         failure: NodeError | None = None
         try:
-            for role, page in PAGES_OF.items():
-                to = mail_addresses(getattr(service.config.mail, f"{role}s"))
+            for role, page in ROLE_PAGES.items():
+                recipients = split_email_addresses(getattr(department.config.mail, f"{role}s"))
                 new = [
-                    each
-                    for each in found
-                    if each.role == role
-                    and kept.get(each.key, 0) < stages[each.key]
-                    and now_ms - self._mailed.get((role, each.by), -AGAIN_MS) >= AGAIN_MS
+                    notification
+                    for notification in pending
+                    if notification.role == role
+                    and announced.get(notification.key, 0) < stages[notification.key]
+                    and now_ms - self._last_sent_ms.get((role, notification.origin), -COOLDOWN_MS)
+                    >= COOLDOWN_MS
                 ]
-                if to and new:
+                if recipients and new:
                     if sender == "this":
                         try:
-                            await deliver(service.config, self._mail(to, new, page))
-                        except NodeError as error:  # the other role gets its mail all the same
+                            await deliver(
+                                department.config, self._build_email(recipients, new, page)
+                            )
+                        except NodeError as error:  # still try the other role's email
                             failure = error
                             continue
-                    self._mailed |= {(role, each.by): now_ms for each in new}
-                    kept |= {each.key: stages[each.key] for each in new}
+                    self._last_sent_ms |= {
+                        (role, notification.origin): now_ms for notification in new
+                    }
+                    announced |= {
+                        notification.key: stages[notification.key] for notification in new
+                    }
         finally:
-            if kept != self._announced:
-                self._announced = kept
-                content = json.dumps(kept, indent=1).encode()
+            if announced != self._announced:
+                self._announced = announced
+                content = json.dumps(announced, indent=1).encode()
                 await asyncio.to_thread(write_whole, self._path, content, mode=0o600)
         if failure is not None:
             raise failure
 
-    def _found(self, now_ms: int) -> list[Notice]:
-        """Return what waits, the nearest deadline first. Blocks."""
-        own = self._service.author.department
-        with snapshot_of(self._service) as view:
-            open_ = self._grants, self._questions
-            found = notices(view, *open_, own, words=self._words, now_ms=now_ms)
-            return sorted(found, key=_by_deadline)
+    def _pending(self, now_ms: int) -> list[Notification]:
+        """Return the pending items, earliest deadline first. Blocks."""
+        own_department = self._department.signer.department
+        with open_snapshot(self._department) as view:
+            caches = self._grants, self._inquiries
+            pending = pending_notifications(
+                view, *caches, own_department, translator=self._translator, now_ms=now_ms
+            )
+            return sorted(pending, key=_by_deadline)
 
-    def _sender(self) -> Literal["this", "other", "unclear"]:
-        """Return which node of the department sends the mails now. A guest has this one alone."""
-        if self._service.is_guest:
+    def _current_sender(self) -> Literal["this", "other", "unclear"]:
+        """Determine which node sends the emails. A hosted department has only this one."""
+        if self._department.is_hosted:
             return "this"
-        node = self._service.node
-        view, own = node.executed_view(), node.identity.node_id
-        before = [
-            each
-            for each in consortium.nodes(view)
-            if each < own
-            and (known := consortium.node(view, each)) is not None
-            and known.department == node.department
+        node = self._department.node
+        view, own_id = node.executed_view(), node.identity.node_id
+        lower_ids = [
+            node_id
+            for node_id in consortium.get_active_nodes(view)
+            if node_id < own_id
+            and (peer := consortium.get_node(view, node_id)) is not None
+            and peer.department == node.department
         ]
         connected = frozenset() if node.network is None else node.network.connected
-        if connected.intersection(before):
-            self._missed = 0
+        if connected.intersection(lower_ids):
+            self._missed_polls = 0
             return "other"
-        self._missed += 1
-        return "unclear" if before and self._missed < LOOKS_MISSED else "this"
+        self._missed_polls += 1
+        return "unclear" if lower_ids and self._missed_polls < TAKEOVER_POLLS else "this"
 
-    def _mail(self, to: Sequence[str], new: Sequence[Notice], page: str) -> EmailMessage:
-        words, config = self._words, self._service.config
-        address = config.console.address.rstrip("/")
+    def _build_email(
+        self, recipients: Sequence[str], new: Sequence[Notification], page: str
+    ) -> EmailMessage:
+        translator, config = self._translator, self._department.config
+        base_url = config.console.public_url.rstrip("/")
         parts = []
-        for each in shared(new, SHOWN_MAX, owner_of=lambda each: each.by):
-            lines = [f"{words(each.sentence)}: {plain(each.title)}"]
-            if each.due_ms is not None:
-                lines.append(words(DEADLINE, day=words.moment(each.due_ms - 1)))
-            parts.append("\n".join([*lines, address + each.path]))
+        for notification in select_fairly(
+            new, SHOWN_MAX, owner_of=lambda notification: notification.origin
+        ):
+            lines = [f"{translator(notification.sentence)}: {sanitize_title(notification.title)}"]
+            if notification.due_ms is not None:
+                lines.append(
+                    translator(DEADLINE, day=translator.format_datetime(notification.due_ms - 1))
+                )
+            parts.append("\n".join([*lines, base_url + notification.path]))
         if len(new) > SHOWN_MAX:
-            more = words(MORE, count=words.number(len(new) - SHOWN_MAX))
-            parts.append(f"{more}\n{address}{page}")
-        mail = EmailMessage()
-        mail["Subject"] = f"Concordat: {words(SUBJECT)} ({len(new)})"
-        mail["From"] = config.mail.sender
-        mail["To"] = ", ".join(to)
-        mail["Date"] = localtime()
-        mail["Message-ID"] = make_msgid(domain=config.mail.sender.rpartition("@")[2])
-        mail["Auto-Submitted"] = "auto-generated"  # RFC 3834: no program answers it
-        text = "\n\n".join([*parts, words(WHY)]) + "\n"
-        mail.set_content(text, cte="quoted-printable")  # some servers take ASCII alone
-        return mail
+            more = translator(MORE, count=translator.format_number(len(new) - SHOWN_MAX))
+            parts.append(f"{more}\n{base_url}{page}")
+        email = EmailMessage()
+        email["Subject"] = f"Concordat: {translator(EMAIL_SUBJECT)} ({len(new)})"
+        email["From"] = config.mail.sender
+        email["To"] = ", ".join(recipients)
+        email["Date"] = localtime()
+        email["Message-ID"] = make_msgid(domain=config.mail.sender.rpartition("@")[2])
+        email["Auto-Submitted"] = "auto-generated"  # suppresses auto-replies (RFC 3834)
+        text = "\n\n".join([*parts, translator(FOOTER)]) + "\n"
+        email.set_content(text, cte="quoted-printable")  # some servers accept only ASCII
+        return email
 
-    def _read(self) -> dict[str, int]:
+    def _load_announced(self) -> dict[str, int]:
         try:
             announced: dict[str, int] = json.loads(self._path.read_bytes())
             return {str(key): int(stage) for key, stage in announced.items()}
@@ -305,10 +357,10 @@ class Notices:
             return {}
 
 
-def _by_deadline(each: Notice) -> tuple[float, str]:
-    return float("inf") if each.due_ms is None else each.due_ms, each.key
+def _by_deadline(notification: Notification) -> tuple[float, str]:
+    return float("inf") if notification.due_ms is None else notification.due_ms, notification.key
 
 
-def _stage(each: Notice, now_ms: int) -> int:
-    """Return 2 for the last announcement of a thing, 1 for the one before."""
-    return 1 if each.due_ms is None or each.due_ms - now_ms > LAST_MS else 2
+def _stage(notification: Notification, now_ms: int) -> int:
+    """Return 1 if an item is due for its first announcement, or 2 for its final reminder."""
+    return 1 if notification.due_ms is None or notification.due_ms - now_ms > REMINDER_MS else 2

@@ -1,8 +1,9 @@
-"""Sign-in at an OpenID Connect provider: authorization code flow with PKCE.
+"""OpenID Connect sign-in: the authorization code flow with PKCE.
 
-`OpenIdProvider` is the department's own one. It names a person's groups in a claim, and `[roles]`
-in `node.toml` gives them roles here. On the ledger a person has a pseudonym, which only this node
-can compute. It keeps a list of them. `/my-data` has other providers, which the ledger names.
+`OpenIdProvider` is the client for the department's own identity provider. That provider lists a
+user's groups in a claim, and `[roles]` in `node.toml` maps groups to roles. On the ledger, a user
+appears under a pseudonym that only this node can compute (`node.console.pseudonyms`). `/my-data`
+uses `OpenIdClient` with the issuers that the ledger lists.
 """
 
 import re
@@ -31,337 +32,382 @@ from node.config import Config
 from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import CookieSigner
 from node.http.problems import Problem
-from node.privacy.id_token import claim
+from node.privacy.id_token import get_claim
 from node.sources.deadline_client import DeadlineClient
 
 STATE_COOKIE = "concordat-sign-in"
 
-STATE_S = 900
-"""Seconds that a person may take at the provider."""
+STATE_LIFETIME_S = 900
+"""Time that a user has to complete the sign-in at the provider."""
 
-ADDRESS_MAX = 2_000
-"""Longest address to which a person returns. Browsers refuse cookies of more than 4 KB."""
+NEXT_URL_LENGTH_MAX = 2_000
+"""Longest return URL. It is stored in a cookie, and browsers reject cookies over 4 KB."""
 
-ANSWER_S = 10.0
-"""Longest wait for one answer of the provider."""
+REQUEST_TIMEOUT_S = 10.0
+"""Timeout of one request to the provider."""
 
 LEEWAY_S = 60
-"""How far the provider's clock may be off."""
+"""Tolerated clock skew of the provider."""
 
-ANSWER_BYTES_MAX = 1024 * 1024
+RESPONSE_BYTES_MAX = 1024 * 1024
 
-CALLS_MAX = 4
-"""Threads that wait for the provider at a time.
+THREADS_MAX = 4
+"""Most threads that wait for the provider at a time.
 
-Strangers can begin a sign-in as often as they like, and exchanges need the node's other threads.
+Anonymous clients can start any number of sign-ins, and exchanges need the node's other threads.
 """
 
 ALGORITHMS = ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"]
-"""Signatures of identity tokens. Those with a shared secret are not taken."""
+"""Accepted signature algorithms of ID tokens. Symmetric algorithms are excluded."""
 
 log = structlog.get_logger("concordat")
 
 
 class _AuthState(msgspec.Struct, array_like=True, frozen=True):
-    """Content of the cookie that the browser keeps while the person is at the provider."""
+    """Content of the signed cookie that holds the state of a sign-in in progress."""
 
     issuer: str
     state: str
     nonce: str
     verifier: str
-    to: str
-    until_s: float
+    next_url: str
+    expires_at_s: float
 
 
 @dataclass(frozen=True, slots=True)
 class ClientRegistration:
-    """This program, as a provider knows it.
+    """This node's registration as a client of an identity provider.
 
-    issuer: the provider's URL. secret_file: None if it needs no secret. address: of these pages.
-    home: the first page for those who sign in. The provider sends them back to one below it.
-    max_age_s: how long ago a person may have signed in there at most, or None for any time.
+    Attributes:
+        issuer: The provider's URL.
+        secret_file: File with the client secret, or None for a public client.
+        base_url: Public URL of the console.
+        home: Path of the landing page. The redirect URI is below it.
+        max_age_s: Maximum age of the user's authentication at the provider, or None for any.
     """
 
     issuer: str
     client_id: str
     secret_file: Path | None
     scope: str
-    address: str
+    base_url: str
     home: str
     max_age_s: int | None = None
 
     @property
     def path(self) -> str:
-        """The path of the pages of the sign-in."""
+        """Path prefix of the sign-in pages."""
         return f"{self.home}/sign-in"
 
 
 class TokenResponse(NamedTuple):
-    """The answer of a provider. token: the identity token, which has the claims. to: the address to
-    go on to. access_token: gets more claims from the provider."""
+    """The validated result of a code exchange.
+
+    Attributes:
+        claims: Claims of the ID token.
+        next_url: Where to redirect the user.
+        access_token: Authorizes requests to the UserInfo endpoint.
+    """
 
     claims: dict[str, Any]
-    token: str
-    to: str
+    id_token: str
+    next_url: str
     access_token: str = ""
 
 
-class OpenIdPerson(NamedTuple):
-    """A person whom the provider has confirmed.
+class OpenIdUser(NamedTuple):
+    """A user whom the provider has authenticated.
 
-    actor: pseudonym for the ledger. roles: here, in the order of `[roles]`. claimed: groups of the
-    provider. to: the address to go on to.
+    Attributes:
+        actor: Pseudonym for the ledger.
+        roles: Roles at this node, in the order of `[roles]`.
+        groups: Groups at the provider.
+        next_url: Where to redirect the user.
     """
 
     actor: str
     name: str
     roles: tuple[str, ...]
-    claimed: tuple[str, ...]
-    to: str
+    groups: tuple[str, ...]
+    next_url: str
 
 
 class OpenIdClient:
-    """This program at one provider."""
+    """An OpenID Connect client (relying party) for one provider."""
 
-    def __init__(self, known: ClientRegistration, signer: CookieSigner) -> None:
-        """Keep the settings. Nothing is asked yet."""
-        self._known = known
+    def __init__(self, registration: ClientRegistration, signer: CookieSigner) -> None:
+        """Store the settings. The provider is not contacted until the first sign-in."""
+        self._registration = registration
         self._signer = signer
         self._http = DeadlineClient(headers={}, context=ssl.create_default_context())
-        self._described: dict[str, Any] | None = None
-        self._threads = CapacityLimiter(CALLS_MAX)
-        self._confirming: set[str] = set()  # states of the sign-ins that the provider confirms now
+        self._metadata: dict[str, Any] | None = None
+        self._threads = CapacityLimiter(THREADS_MAX)
+        self._in_progress: set[str] = set()  # `state` values whose code is being exchanged
 
     @property
     def is_secure(self) -> bool:
-        """True if people reach the pages by HTTPS."""
-        return self._known.address.startswith("https://")
+        """Whether the console is served over HTTPS."""
+        return self._registration.base_url.startswith("https://")
 
-    async def begin(self, to: str) -> tuple[str, str]:
-        """Return the address of the provider's page, and the state for the browser.
+    async def start_sign_in(self, next_url: str) -> tuple[str, str]:
+        """Start a sign-in.
 
-        to: the page to show afterwards. Raises Problem.
+        Args:
+            next_url: The page to show afterwards.
+
+        Returns:
+            The authorization URL and the value of the state cookie.
+
+        Raises:
+            Problem: Provider discovery failed.
         """
-        described = await run_sync(self._describe, limiter=self._threads)
-        kept = _AuthState(
-            self._known.issuer,
+        metadata = await run_sync(self._discover, limiter=self._threads)
+        auth_state = _AuthState(
+            self._registration.issuer,
             secrets.token_urlsafe(24),
             secrets.token_urlsafe(24),
             secrets.token_urlsafe(48),
-            to if is_ours(to) else self._known.home,
-            time.time() + STATE_S,
+            next_url if is_safe_redirect(next_url) else self._registration.home,
+            time.time() + STATE_LIFETIME_S,
         )
         client = OAuth2Client(
             None,
-            client_id=self._known.client_id,
-            scope=self._known.scope,
-            redirect_uri=self._return_address,
+            client_id=self._registration.client_id,
+            scope=self._registration.scope,
+            redirect_uri=self._redirect_uri,
             code_challenge_method="S256",
         )
-        address, _ = client.create_authorization_url(
-            described["authorization_endpoint"],
-            state=kept.state,
-            code_verifier=kept.verifier,
-            nonce=kept.nonce,
-            **({} if self._known.max_age_s is None else {"max_age": self._known.max_age_s}),
+        url, _ = client.create_authorization_url(
+            metadata["authorization_endpoint"],
+            state=auth_state.state,
+            code_verifier=auth_state.verifier,
+            nonce=auth_state.nonce,
+            **(
+                {}
+                if self._registration.max_age_s is None
+                else {"max_age": self._registration.max_age_s}
+            ),
         )
-        return address, self._signer.dumps(kept)
+        return url, self._signer.dumps(auth_state)
 
-    async def returned(self, request: Request) -> TokenResponse:
-        """Return what the provider says of the person who comes back from it. Raises Problem."""
-        given = request.query_params
-        kept = _departure(request, self._signer)
-        if kept is None or kept.issuer != self._known.issuer:
-            raise Problem("sign-in-failed", "this sign-in did not begin in this browser")
-        if kept.state != given.get("state") or kept.until_s < time.time():
-            raise Problem("sign-in-failed", "this sign-in did not begin in this browser just now")
-        if "code" not in given:
-            said = given.get("error_description") or given.get("error") or "it gave no reason"
-            raise Problem("sign-in-failed", f"the provider says: {said[:300]}")
-        if kept.state in self._confirming:
-            raise Problem("sign-in-failed", "the provider is confirming this sign-in already")
-        self._confirming.add(kept.state)
+    async def handle_callback(self, request: Request) -> TokenResponse:
+        """Validate a callback request and exchange its code. Raises Problem on failure."""
+        params = request.query_params
+        auth_state = _read_auth_state(request, self._signer)
+        if auth_state is None or auth_state.issuer != self._registration.issuer:
+            raise Problem("sign-in-failed", "this sign-in was not started in this browser")
+        if auth_state.state != params.get("state") or auth_state.expires_at_s < time.time():
+            raise Problem(
+                "sign-in-failed", "this sign-in has expired or was not started in this browser"
+            )
+        if "code" not in params:
+            error_text = params.get("error_description") or params.get("error") or "no reason given"
+            raise Problem("sign-in-failed", f"the identity provider reported: {error_text[:300]}")
+        if auth_state.state in self._in_progress:
+            raise Problem("sign-in-failed", "this sign-in is already being completed")
+        self._in_progress.add(auth_state.state)
         try:
-            return await run_sync(self._exchange, given["code"], kept, limiter=self._threads)
+            return await run_sync(
+                self._exchange_code, params["code"], auth_state, limiter=self._threads
+            )
         finally:
-            self._confirming.remove(kept.state)
+            self._in_progress.remove(auth_state.state)
 
-    def sign_out_address(self) -> str | None:
-        """Return the provider's address for signing out, or None if it has none."""
-        there = (self._described or {}).get("end_session_endpoint")
-        if there is None:
+    def sign_out_url(self) -> str | None:
+        """Return the provider's logout URL, or None if it has none."""
+        endpoint = (self._metadata or {}).get("end_session_endpoint")
+        if endpoint is None:
             return None
         query = {
-            "client_id": self._known.client_id,
-            "post_logout_redirect_uri": f"{self._known.address}{self._known.home}",
+            "client_id": self._registration.client_id,
+            "post_logout_redirect_uri": f"{self._registration.base_url}{self._registration.home}",
         }
-        return f"{there}?{urlencode(query)}"
+        return f"{endpoint}?{urlencode(query)}"
 
-    def state_cookie(self, state: str) -> tuple[str, str]:
-        """Return the header that keeps the state in the browser, or deletes it if it is empty.
+    def state_cookie_header(self, state: str) -> tuple[str, str]:
+        """Return the Set-Cookie header that stores the state, or deletes it if it is empty.
 
-        The provider's site sends the browser back, so the cookie has to come from other sites, too.
+        The cookie is SameSite=Lax because the callback is a cross-site navigation.
         """
-        more = "; Secure" if self.is_secure else ""
-        age = STATE_S if state else 0
-        path = self._known.path
+        secure_flag = "; Secure" if self.is_secure else ""
+        age = STATE_LIFETIME_S if state else 0
+        path = self._registration.path
         value = f"{STATE_COOKIE}={state}; Path={path}; HttpOnly; SameSite=Lax; Max-Age={age}"
-        return "Set-Cookie", value + more
+        return "Set-Cookie", value + secure_flag
 
     @property
-    def _return_address(self) -> str:
-        return f"{self._known.address}{self._known.path}/return"
+    def _redirect_uri(self) -> str:
+        return f"{self._registration.base_url}{self._registration.path}/callback"
 
-    def _describe(self) -> dict[str, Any]:
-        """Return the provider's description of itself. Blocks. Raises Problem."""
-        if self._described is None:
-            issuer = self._known.issuer
-            found = self._answer("GET", f"{issuer.rstrip('/')}/.well-known/openid-configuration")
-            if found.get("issuer") != issuer:
-                raise _failed(f"it calls itself {found.get('issuer')!r}, and not {issuer}")
+    def _discover(self) -> dict[str, Any]:
+        """Return the provider's cached discovery document. Blocks. Raises Problem."""
+        if self._metadata is None:
+            issuer = self._registration.issuer
+            document = self._request_json(
+                "GET", f"{issuer.rstrip('/')}/.well-known/openid-configuration"
+            )
+            if document.get("issuer") != issuer:
+                raise _provider_error(
+                    f"it reports the issuer {document.get('issuer')!r} instead of {issuer}"
+                )
             for name in ("authorization_endpoint", "token_endpoint", "jwks_uri"):
-                if not isinstance(found.get(name), str):
-                    raise _failed(f"its description has no {name}")
-            self._described = found
-        return self._described
+                if not isinstance(document.get(name), str):
+                    raise _provider_error(f"its discovery document has no {name}")
+            self._metadata = document
+        return self._metadata
 
-    def _exchange(self, code: str, kept: _AuthState) -> TokenResponse:
-        """Exchange a code for an identity token, and check that. Blocks. Raises Problem."""
-        described = self._describe()
+    def _exchange_code(self, code: str, auth_state: _AuthState) -> TokenResponse:
+        """Exchange an authorization code for a validated ID token. Blocks. Raises Problem."""
+        metadata = self._discover()
         body = urlencode(
             {
                 "grant_type": "authorization_code",
                 "code": code,
-                "redirect_uri": self._return_address,
-                "code_verifier": kept.verifier,
+                "redirect_uri": self._redirect_uri,
+                "code_verifier": auth_state.verifier,
             }
         )
-        methods = described.get("token_endpoint_auth_methods_supported", ["client_secret_basic"])
-        basic = "client_secret_basic" if "client_secret_basic" in methods else "client_secret_post"
-        secret = self._secret()
-        authority = ClientAuth(self._known.client_id, secret, basic if secret else "none")
-        headers = {"Content-Type": "application/x-www-form-urlencoded"}
-        address, headers, body = authority.prepare(
-            "POST", described["token_endpoint"], headers, body
+        methods = metadata.get("token_endpoint_auth_methods_supported", ["client_secret_basic"])
+        auth_method = (
+            "client_secret_basic" if "client_secret_basic" in methods else "client_secret_post"
         )
-        answer = self._answer("POST", address, headers=headers, content=body)
-        keys = KeySet.import_key_set(self._answer("GET", described["jwks_uri"]))  # type: ignore[arg-type]
+        secret = self._read_secret()
+        client_auth = ClientAuth(
+            self._registration.client_id, secret, auth_method if secret else "none"
+        )
+        headers = {"Content-Type": "application/x-www-form-urlencoded"}
+        url, headers, body = client_auth.prepare("POST", metadata["token_endpoint"], headers, body)
+        response = self._request_json("POST", url, headers=headers, content=body)
+        keys = KeySet.import_key_set(self._request_json("GET", metadata["jwks_uri"]))  # type: ignore[arg-type]
         try:
-            token = jwt.decode(str(answer.get("id_token")), keys, algorithms=ALGORITHMS)
+            token = jwt.decode(str(response.get("id_token")), keys, algorithms=ALGORITHMS)
             claims = CodeIDToken(
                 token.claims,
                 token.header,
-                {"iss": {"essential": True, "value": self._known.issuer}},
-                {"nonce": kept.nonce, "client_id": self._known.client_id}
-                | {"access_token": answer.get("access_token")},
+                {"iss": {"essential": True, "value": self._registration.issuer}},
+                {"nonce": auth_state.nonce, "client_id": self._registration.client_id}
+                | {"access_token": response.get("access_token")},
             )
             claims.validate(leeway=LEEWAY_S)
         except (JoseError, ValueError) as error:
-            raise _failed(f"its identity token does not hold: {error}") from None
+            raise _provider_error(f"its ID token is invalid: {error}") from None
         audience = claims["aud"] if isinstance(claims["aud"], list) else [claims["aud"]]
-        if self._known.client_id not in audience:
-            raise _failed("its identity token is for another program")
-        access_token = str(answer.get("access_token"))
-        return TokenResponse(dict(claims), str(answer["id_token"]), kept.to, access_token)
+        if self._registration.client_id not in audience:
+            raise _provider_error("its ID token is for another client")
+        access_token = str(response.get("access_token"))
+        return TokenResponse(
+            dict(claims), str(response["id_token"]), auth_state.next_url, access_token
+        )
 
-    def _secret(self) -> str:
-        """Read this program's secret at the provider, "" if it needs none. Raises Problem."""
-        if self._known.secret_file is None:
+    def _read_secret(self) -> str:
+        """Read the client secret, or return "" for a public client. Raises Problem."""
+        if self._registration.secret_file is None:
             return ""
         try:
-            return self._known.secret_file.read_text(encoding="utf-8").strip()
+            return self._registration.secret_file.read_text(encoding="utf-8").strip()
         except (OSError, UnicodeDecodeError) as error:
-            why = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
-            path = str(self._known.secret_file)
-            raise _failed(f"the file of the secret is unreadable: {why}", path=path) from None
+            reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
+            path = str(self._registration.secret_file)
+            raise _provider_error(
+                f"the client secret file is unreadable: {reason}", path=path
+            ) from None
 
-    def _answer(
-        self, method: str, address: str, *, headers: Any = None, content: str | None = None
+    def _request_json(
+        self, method: str, url: str, *, headers: Any = None, content: str | None = None
     ) -> dict[str, Any]:
-        """Return the provider's answer, an object. Blocks. Raises Problem."""
-        self._http.end_at(time.monotonic() + ANSWER_S)
+        """Send a request to the provider and return its JSON object. Blocks. Raises Problem."""
+        self._http.end_at(time.monotonic() + REQUEST_TIMEOUT_S)
         try:
-            with self._http.stream(method, address, headers=headers, content=content) as answer:
+            with self._http.stream(method, url, headers=headers, content=content) as response:
                 body = bytearray()
-                for part in answer.iter_bytes():
-                    body += part
-                    if len(body) > ANSWER_BYTES_MAX:
-                        raise _failed(f"its answer at {address} is too long")
-            found = msgspec.json.decode(body)
+                for chunk in response.iter_bytes():
+                    body += chunk
+                    if len(body) > RESPONSE_BYTES_MAX:
+                        raise _provider_error(f"the response from {url} is too large")
+            document = msgspec.json.decode(body)
         except (httpx2.HTTPError, httpx2.InvalidURL) as error:
-            raise _failed(f"{address} does not answer: {error}") from None
+            raise _provider_error(f"{url} did not respond: {error}") from None
         except (msgspec.DecodeError, UnicodeDecodeError):
-            raise _failed(f"{address} answers {answer.status_code}, and no JSON") from None
-        if answer.is_error or not isinstance(found, dict):
-            said = found.get("error_description") or found.get("error") if found else ""
-            raise _failed(f"{address} answers {answer.status_code}: {said}"[:500])
-        return found
+            raise _provider_error(
+                f"{url} returned status {response.status_code} without JSON"
+            ) from None
+        if response.is_error or not isinstance(document, dict):
+            error_text = (
+                document.get("error_description") or document.get("error") if document else ""
+            )
+            raise _provider_error(
+                f"{url} returned status {response.status_code}: {error_text}"[:500]
+            )
+        return document
 
 
 class OpenIdProvider(OpenIdClient):
-    """The provider of one department, which says who its people are and what they may do."""
+    """The client for a department's own identity provider, which also determines roles."""
 
-    def __init__(self, config: Config, people: Pseudonyms, signer: CookieSigner) -> None:
-        """Read the settings. Nothing is asked yet."""
+    def __init__(self, config: Config, pseudonyms: Pseudonyms, signer: CookieSigner) -> None:
+        """Read the settings. The provider is not contacted until the first sign-in."""
         console = config.console
         secret = config.base / console.client_secret_file if console.client_secret_file else None
-        known = ClientRegistration(
-            console.issuer, console.client_id, secret, console.scope, console.address, "/console"
+        registration = ClientRegistration(
+            console.issuer, console.client_id, secret, console.scope, console.public_url, "/console"
         )
-        super().__init__(known, signer)
+        super().__init__(registration, signer)
         self._role_claim = console.role_claim
         self._roles = config.roles
-        self._people = people
+        self._pseudonyms = pseudonyms
 
-    async def finish(self, request: Request) -> OpenIdPerson:
-        """Return the person who comes back from the provider. Raises Problem."""
-        found = await self.returned(request)
+    async def finish_sign_in(self, request: Request) -> OpenIdUser:
+        """Complete a sign-in and return the user. Raises Problem on failure."""
+        tokens = await self.handle_callback(request)
         claims = await run_sync(
-            self._completed, found.claims, found.access_token, limiter=self._threads
+            self._add_userinfo, tokens.claims, tokens.access_token, limiter=self._threads
         )
-        return await run_sync(self._person, claims, found.to)
+        return await run_sync(self._build_user, claims, tokens.next_url)
 
-    def _completed(self, claims: dict[str, Any], access_token: str) -> dict[str, Any]:
-        """Add the claim with the groups if the token lacks it. Blocks. Raises Problem."""
-        described = self._describe()
-        if claim(claims, self._role_claim) is None and "userinfo_endpoint" in described:
+    def _add_userinfo(self, claims: dict[str, Any], access_token: str) -> dict[str, Any]:
+        """Fetch UserInfo claims if the ID token has no role claim. Blocks. Raises Problem."""
+        metadata = self._discover()
+        if get_claim(claims, self._role_claim) is None and "userinfo_endpoint" in metadata:
             bearer = {"Authorization": f"Bearer {access_token}"}
-            more = self._answer("GET", described["userinfo_endpoint"], headers=bearer)
-            if more.get("sub") == claims["sub"]:
-                return more | claims
+            userinfo = self._request_json("GET", metadata["userinfo_endpoint"], headers=bearer)
+            if userinfo.get("sub") == claims["sub"]:
+                return userinfo | claims
         return claims
 
-    def _person(self, claims: dict[str, Any], to: str) -> OpenIdPerson:
-        said = claim(claims, self._role_claim)
-        claimed = tuple(map(str, said if isinstance(said, list) else [said] if said else []))
-        roles = tuple(
-            dict.fromkeys(role for group, role in self._roles.items() if group in claimed)
+    def _build_user(self, claims: dict[str, Any], next_url: str) -> OpenIdUser:
+        role_claim = get_claim(claims, self._role_claim)
+        groups = tuple(
+            map(
+                str,
+                role_claim if isinstance(role_claim, list) else [role_claim] if role_claim else [],
+            )
         )
+        roles = tuple(dict.fromkeys(role for group, role in self._roles.items() if group in groups))
         name = str(claims.get("name") or claims.get("preferred_username") or claims["sub"])
-        actor = self._people.remember(f"{claims['iss']} {claims['sub']}", name) if roles else ""
-        return OpenIdPerson(actor, name, roles, claimed, to)
+        actor = self._pseudonyms.remember(f"{claims['iss']} {claims['sub']}", name) if roles else ""
+        return OpenIdUser(actor, name, roles, groups, next_url)
 
 
-def _departure(request: Request, signer: CookieSigner) -> _AuthState | None:
+def _read_auth_state(request: Request, signer: CookieSigner) -> _AuthState | None:
     return signer.loads(request.cookies.get(STATE_COOKIE, ""), _AuthState)
 
 
-def issuer_of(request: Request, signer: CookieSigner) -> str:
-    """Return the provider from which somebody comes back, or "" if she did not leave here."""
-    kept = _departure(request, signer)
-    return "" if kept is None else kept.issuer
+def pending_issuer(request: Request, signer: CookieSigner) -> str:
+    """Return the issuer of the sign-in in progress in this browser, or "" if there is none."""
+    auth_state = _read_auth_state(request, signer)
+    return "" if auth_state is None else auth_state.issuer
 
 
-def is_ours(address: str) -> bool:
-    """Return True if an address is of these pages, not of another site, and fits a cookie.
+def is_safe_redirect(url: str) -> bool:
+    """Return whether a URL is a local path that fits in a cookie (prevents open redirects).
 
-    Browsers read a backslash as a slash, and leave out tabs and ends of lines.
+    Browsers treat a backslash as a slash, and ignore tabs and line breaks.
     """
-    is_path = re.fullmatch(r"/(?!/)[^\\\x00-\x1f]*", address) is not None
-    return is_path and len(address) <= ADDRESS_MAX
+    is_path = re.fullmatch(r"/(?!/)[^\\\x00-\x1f]*", url) is not None
+    return is_path and len(url) <= NEXT_URL_LENGTH_MAX
 
 
-def _failed(why: str, **known: str) -> Problem:
-    """Return the problem that people see. known: more for the log alone."""
-    log.warning("the department's provider did not sign a person in", why=why, **known)
-    return Problem("provider-failed", why)
+def _provider_error(reason: str, **log_fields: str) -> Problem:
+    """Log a provider failure and return the problem to show. `log_fields` are only logged."""
+    log.warning("identity provider sign-in failed", reason=reason, **log_fields)
+    return Problem("identity-provider-failed", reason)

@@ -1,4 +1,4 @@
-"""A page, and one request of a person for it."""
+"""The interface between the console and its views, and helpers for form validation."""
 
 import secrets
 import unicodedata
@@ -11,11 +11,11 @@ from starlette.datastructures import FormData
 from starlette.requests import Request
 
 from contracts.calendars import DAY_MS
-from contracts.consortium import setting
-from ledger.codec import has_long_marks, text_fault
-from node.console.grant_cache import OpenGrants
+from contracts.consortium import get_setting
+from ledger.codec import has_long_marks, text_error
+from node.console.grant_cache import GrantCache
 from node.console.i18n import N_, Translator
-from node.console.inquiry_cache import KnownQuestions
+from node.console.inquiry_cache import InquiryCache
 from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import Session
 from node.credentials.tokens import Token
@@ -24,72 +24,83 @@ from node.http.problems import Problem
 from node.roles import ROLES
 from node.tasks.department import Department
 
-EVERYBODY: tuple[str, ...] = ()
-"""The roles of a page that needs no sign-in."""
+PUBLIC: tuple[str, ...] = ()
+"""The `roles` of a page that requires no sign-in."""
 
-LONG = N_("Shorten it to %(most)s letters. It has %(count)s.")
-"""The fault of a text that is too long."""
+TOO_LONG = N_("Shorten it to %(most)s letters. It has %(count)s.")
+"""Error message for a field whose input is too long."""
 
 
 @dataclass(frozen=True, slots=True)
 class PageResponse:
-    """The answer of a page: a template with its values, a file, or the address to go to.
+    """The result of a view: a template to render, a file, or a redirect.
 
-    file: its bytes, of the media type `kind`. headers: in addition to those of every page.
+    Attributes:
+        context: Template variables.
+        location: Target of a redirect.
+        content: Bytes of a file of the type `media_type`.
+        headers: Additional response headers.
     """
 
     template: str = ""
-    values: dict[str, Any] = field(default_factory=dict)
+    context: dict[str, Any] = field(default_factory=dict)
     status: int = 200
-    address: str = ""
-    file: bytes = b""
-    kind: str = ""
+    location: str = ""
+    content: bytes = b""
+    media_type: str = ""
     headers: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class WebPage:
-    """One page. path: with `{name}` for each part that differs; `visit.named` has them.
+    """A route of the console.
 
-    answer: a plain function, which runs in a thread, or a coroutine, which must not block.
-    roles: those that may see it. menu: its name in the navigation, marked with `N_`; "" for none.
+    Attributes:
+        path: URL path, with `{name}` for each path parameter.
+        handler: A function, which runs in a worker thread, or a coroutine, which must not block.
+        roles: The roles that may access the page.
+        menu_label: Label in the navigation, marked with `N_`. Empty for no entry.
     """
 
     path: str
-    answer: (
+    handler: (
         Callable[["PageContext"], PageResponse] | Callable[["PageContext"], Awaitable[PageResponse]]
     )
     roles: tuple[str, ...] = ROLES
-    menu: str = ""
+    menu_label: str = ""
 
 
 @dataclass(slots=True)
 class PageContext:
-    """A request of a person for a page.
+    """The request and the dependencies that a view receives.
 
-    service: the parts of the node for the person's department. words: translates, also as
-    `visit._("…")`. people: names behind the department's pseudonyms. open_grants: grants that wait
-    for somebody, or are in force. questions: on the ledger. session: None without
-    sign-in. menu: pages of the navigation for this person. typed: fields of the form. sent: whether
-    to act on them now. halted: whether no record can be certified now.
+    Attributes:
+        department: The signed-in user's department, or else the node's own.
+        translator: For the user's language. `ctx._("…")` is a shorthand.
+        pseudonyms: Maps the department's pseudonyms to names.
+        session: None if the user is not signed in.
+        menu: The pages in this user's navigation.
+        form: The posted fields.
+        submitted: Whether the view should act on the form, instead of only redisplaying it.
+        is_halted: Whether the node currently cannot get records certified.
     """
 
     request: Request
-    service: Department
-    words: Translator
-    people: Pseudonyms
-    open_grants: OpenGrants
-    questions: KnownQuestions
+    department: Department
+    translator: Translator
+    pseudonyms: Pseudonyms
+    open_grants: GrantCache
+    inquiries: InquiryCache
     session: Session | None = None
     menu: tuple[WebPage, ...] = ()
-    typed: FormData = field(default_factory=FormData)
-    sent: bool = False
-    halted: bool = False
+    form: FormData = field(default_factory=FormData)
+    submitted: bool = False
+    is_halted: bool = False
 
     @property
     def token(self) -> Token:
-        """The person's token, as the routes take it. Only for pages that need a sign-in."""
-        assert self.session is not None, "the frame lets nobody in without a session"
+        """The user's token, for calling API route functions. Requires a session."""
+        assert self.session is not None, "non-public pages require a session"
         return self.session.token
 
     @property
@@ -98,131 +109,138 @@ class PageContext:
         return "" if self.session is None else self.session.csrf_token
 
     @property
-    def named(self) -> dict[str, str]:
-        """The parts of the address that differ, by name."""
+    def path_params(self) -> dict[str, str]:
+        """The path parameters, by name."""
         return self.request.path_params
 
     @property
     def query(self) -> dict[str, str]:
-        """The query of the address, with the last value of each name."""
+        """The query parameters, with the last value of each."""
         return dict(self.request.query_params)
 
     def _(self, text: str, **values: object) -> str:
-        return self.words(text, **values)
+        return self.translator(text, **values)
 
-    def too_long(self, **most: int) -> dict[str, str]:
-        """Return a fault for each text of the form that is too long. most: letters, by its name.
+    def length_errors(self, **limits: int) -> dict[str, str]:
+        """Return an error message for each form field that exceeds its length in characters.
 
-        Browsers would cut a text that is pasted into a field with a limit, and say nothing.
+        This replaces the `maxlength` attribute, with which browsers silently truncate pasted text.
         """
-        counts = {name: len(str(self.typed.get(name, "")).strip()) for name in most}
+        lengths = {name: len(str(self.form.get(name, "")).strip()) for name in limits}
         return {
-            name: self._(LONG, most=limit, count=counts[name])
-            for name, limit in most.items()
-            if counts[name] > limit
+            name: self._(TOO_LONG, most=limit, count=lengths[name])
+            for name, limit in limits.items()
+            if lengths[name] > limit
         }
 
-    def name_of(self, actor: str) -> str:
-        """Return the name behind a pseudonym to those who decide and audit.
+    def display_name(self, actor: str) -> str:
+        """Resolve a pseudonym to a name for stewards and auditors. Other roles get the pseudonym.
 
-        Others get the pseudonym. The people of a node are its host's, so a guest sees no names.
+        The node's users belong to its host department, so hosted departments see no names.
         """
-        may_know = self.token.role in ("steward", "auditor") and not self.service.is_guest
-        return self.people.name(actor) if may_know else actor
+        may_see_names = self.token.role in ("steward", "auditor") and not self.department.is_hosted
+        return self.pseudonyms.name(actor) if may_see_names else actor
 
-    def once(self, refused: Problem | None) -> str:
-        """Return the Idempotency-Key for a form, which counts once however often it is sent.
+    def idempotency_key(self, problem: Problem | None) -> str:
+        """Return the idempotency key for a form, so that resubmitting it has no further effect.
 
-        refused: why the form was not done, if it was sent. Only an unknown outcome keeps the key.
+        Args:
+            problem: Why the previous submission failed, if it did. The key is renewed unless the
+                outcome is unknown or the node was busy.
         """
-        kept = refused is None or refused.kind in ("unknown-outcome", "busy")
-        return (kept and str(self.typed.get("once", ""))) or secrets.token_hex(16)
+        reuse = problem is None or problem.kind in ("unknown-outcome", "busy")
+        return (reuse and str(self.form.get("idempotency_key", ""))) or secrets.token_hex(16)
 
-    def show(self, template: str, *, status: int = 200, **values: Any) -> PageResponse:
-        """Answer with a template of `templates/`."""
-        return PageResponse(template, values, status)
+    def render(self, template: str, *, status: int = 200, **context: Any) -> PageResponse:
+        """Respond with a template from `templates/`."""
+        return PageResponse(template, context, status)
 
-    def go(self, address: str) -> PageResponse:
-        """Send the browser on to another page of this node, as after each form that was done."""
-        return PageResponse(address=address, status=303)
+    def redirect(self, url: str) -> PageResponse:
+        """Redirect to another page of this node, typically after a successful submission."""
+        return PageResponse(location=url, status=303)
 
 
-def tidied(typed: FormData) -> FormData:
-    """Return a form with its texts as the formats take them.
+def normalize_form(form: FormData) -> FormData:
+    """Normalize a form's values to LF line endings and Unicode NFC, as records require.
 
-    Browsers end lines with two characters, and some keyboards send a letter apart from its accent.
+    Browsers send CRLF, and some keyboards send a letter and its accent separately.
     """
-    return FormData([(name, _tidied(str(text))) for name, text in typed.multi_items()])
+    return FormData([(name, _normalize_text(str(text))) for name, text in form.multi_items()])
 
 
-def _tidied(text: str) -> str:
+def _normalize_text(text: str) -> str:
     text = text.replace("\r\n", "\n")
-    # Long rows of marks take very long to sort. `check_texts` refuses them.
+    # Normalizing long runs of combining marks is very slow. `validate_characters` rejects them.
     return text if has_long_marks(text) else unicodedata.normalize("NFC", text)
 
 
-def check_texts(texts: Iterable[object]) -> None:
-    """Raise Problem if a text of a form has a sign that the formats do not take."""
-    if any(text_fault(str(text)) is not None for text in texts):
+def validate_characters(texts: Iterable[object]) -> None:
+    """Raise Problem if a value contains a character that records do not allow."""
+    if any(text_error(str(text)) is not None for text in texts):
         raise Problem(
             "invalid-request",
             LocalizedText("a text has a sign that cannot be sent, such as a very new emoji"),
         )
 
 
-def written(typed: FormData, name: str, *, most: int) -> str:
-    """Return a text of a form that has to be there, with up to `most` letters. Raises Problem."""
-    text = str(typed.get(name, "")).strip()
+def required_text(form: FormData, name: str, *, length_max: int) -> str:
+    """Return a required form field of at most `length_max` characters. Raises Problem."""
+    text = str(form.get(name, "")).strip()
     if not text:
         raise Problem("invalid-request", LocalizedText("a text is missing that has to be there"))
-    if len(text) > most:
+    if len(text) > length_max:
         raise Problem(
-            "invalid-request", LocalizedText("a text has more than %(most)s letters", most=most)
+            "invalid-request",
+            LocalizedText("a text has more than %(most)s letters", most=length_max),
         )
-    check_texts([text])
+    validate_characters([text])
     return text
 
 
-def end_typed(visit: PageContext, faults: dict[str, str]) -> int:
-    """Return the end of a grant whose last day was typed as `until`, in Unix milliseconds.
+def parse_end_date(ctx: PageContext, field_errors: dict[str, str]) -> int:
+    """Parse the `until` field, a grant's last day, into an exclusive end in Unix milliseconds.
 
-    If none can be asked for until then, a text is put into `faults`.
+    If the date is invalid or out of range, adds a message to `field_errors`.
     """
-    now_ms = visit.service.node.ledger_clock.now_ms()
-    latest_ms = now_ms + setting(visit.service.node.view(), "grant-validity-max-ms")
+    now_ms = ctx.department.node.ledger_clock.now_ms()
+    latest_ms = now_ms + get_setting(ctx.department.node.view(), "grant-validity-max-ms")
     until_ms = 0
     try:
-        until_ms = visit.words.midnight_ms(str(visit.typed.get("until", "")), after=1)
+        until_ms = ctx.translator.midnight_ms(str(ctx.form.get("until", "")), after=1)
     except OverflowError:
         until_ms = latest_ms + 1
     except (ValueError, OSError):
-        faults["until"] = visit._(N_("Enter a day as year, month and day: 2030-12-31."))
+        field_errors["until"] = ctx._(N_("Enter a day as year, month and day: 2030-12-31."))
     if until_ms > latest_ms:
-        faults["until"] = visit._(
-            N_("A grant can last until %(day)s."), day=visit.words.date(latest_ms - DAY_MS)
+        field_errors["until"] = ctx._(
+            N_("A grant can last until %(day)s."),
+            day=ctx.translator.format_date(latest_ms - DAY_MS),
         )
-    elif "until" not in faults and until_ms <= now_ms:
-        faults["until"] = visit._(N_("This day is over."))
+    elif "until" not in field_errors and until_ms <= now_ms:
+        field_errors["until"] = ctx._(N_("This day is over."))
     return until_ms
 
 
-def faulty(faults: dict[str, str]) -> Problem:
-    """Return the problem of a form. faults: a text for each field that is wrong, by its name.
+def invalid_form(field_errors: dict[str, str]) -> Problem:
+    """Return the problem for an invalid form, given an error message per field name.
 
-    The page shows each text at its field: `fault` in `templates/parts.html`.
+    The `field_error` macro in `templates/macros.html` shows each message beside its field.
     """
-    return Problem("invalid-request", " ".join(faults.values()), faults=faults)
+    return Problem("invalid-request", " ".join(field_errors.values()), field_errors=field_errors)
 
 
-def fault_of(error: ValidationError) -> Problem:
-    """Return the problem of a form that does not fit the model of its route."""
+def validation_problem(error: ValidationError) -> Problem:
+    """Convert a validation error of an API request model to a problem."""
     first = error.errors()[0]
     if first["type"] in ("missing", "string_too_short"):
         return Problem("invalid-request", LocalizedText("a text is missing that has to be there"))
     if first["type"] == "string_too_long":
-        most = first["ctx"]["max_length"]
+        length_max = first["ctx"]["max_length"]
         return Problem(
-            "invalid-request", LocalizedText("a text has more than %(most)s letters", most=most)
+            "invalid-request",
+            LocalizedText("a text has more than %(most)s letters", most=length_max),
         )
-    faults = (f"{'.'.join(map(str, each['loc']))}: {each['msg']}" for each in error.errors()[:5])
-    return Problem("invalid-request", "; ".join(faults)[:1_000])
+    messages = (
+        f"{'.'.join(map(str, detail['loc']))}: {detail['msg']}" for detail in error.errors()[:5]
+    )
+    return Problem("invalid-request", "; ".join(messages)[:1_000])

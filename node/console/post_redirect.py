@@ -1,66 +1,64 @@
-"""Answers to forms, which the browser fetches by a request of its own.
+"""Stores the pages rendered for form submissions, for the Post/Redirect/Get pattern.
 
-A form that was not done is shown again with everything that was typed. The browser is sent to the
-address of that page. So it never asks whether to send the form again when somebody goes back or
-loads the page anew.
+A rejected form is redisplayed with its input. The browser is redirected to the stored page, so
+going back or reloading never prompts the user to resubmit the form.
 """
 
 import secrets
 from dataclasses import dataclass
 from threading import Lock
 
-from ledger.quotas import FairEvictionIndex, first_to_go
+from ledger.quotas import FairEvictionIndex, select_eviction
 
-NAME = "answer"
-"""Of the answer's key in an address."""
+QUERY_PARAMETER = "result"
+"""The query parameter that contains the key of a stored page."""
 
 COUNT_MAX = 1_000
 BYTES_MAX = 32 * 1024 * 1024
-"""Limits of the answers that are kept. People share them."""
+"""Limits on the stored pages of all users together."""
 
 
 @dataclass(frozen=True, slots=True)
-class WrittenPage:
-    """A page as it was written. person: whose form it answers. session_id: who may see it."""
+class RenderedPage:
+    """A rendered page. It counts against the quota of `user`, and only its session may fetch it."""
 
-    person: str
+    user: str
     session_id: str
     status: int
-    page: bytes
+    body: bytes
 
 
-class FormAnswers:
-    """The newest answers of this node. Safe from any thread."""
+class RenderedPageStore:
+    """A bounded, thread-safe store of the latest rendered pages."""
 
     def __init__(self) -> None:
-        """Begin without answers."""
+        """Create an empty store."""
         self._lock = Lock()
-        self._answers: dict[str, WrittenPage] = {}
-        self._shares: FairEvictionIndex[str, str] = FairEvictionIndex(
+        self._pages: dict[str, RenderedPage] = {}
+        self._quotas: FairEvictionIndex[str, str] = FairEvictionIndex(
             count_max=COUNT_MAX, size_max=BYTES_MAX
         )
 
-    def keep(self, answer: WrittenPage) -> str:
-        """Keep an answer, in place of older ones if room is short: its person's first.
-
-        Returns its key.
-        """
+    def add(self, page: RenderedPage) -> str:
+        """Store a page and return its key. If full, evict the same user's pages first."""
         key = secrets.token_urlsafe(12)
         with self._lock:
-            gone = self._shares.add(key, answer.person, len(answer.page))
-            while key in gone and self._answers:
-                people = {each: kept.person for each, kept in self._answers.items()}
-                own = {each: person for each, person in people.items() if person == answer.person}
-                oldest = first_to_go(own or people)
-                self._shares.remove(oldest)
-                del self._answers[oldest]
-                gone = self._shares.add(key, answer.person, len(answer.page))
-            self._answers[key] = answer
-            for each in gone:
-                del self._answers[each]
+            evicted = self._quotas.add(key, page.user, len(page.body))
+            while key in evicted and self._pages:
+                owners = {stored_key: stored.user for stored_key, stored in self._pages.items()}
+                own_pages = {
+                    stored_key: user for stored_key, user in owners.items() if user == page.user
+                }
+                oldest = select_eviction(own_pages or owners)
+                self._quotas.remove(oldest)
+                del self._pages[oldest]
+                evicted = self._quotas.add(key, page.user, len(page.body))
+            self._pages[key] = page
+            for stored_key in evicted:
+                del self._pages[stored_key]
         return key
 
-    def find(self, key: str, session_id: str) -> WrittenPage | None:
-        """Return an answer of this session, or None if it is gone."""
-        answer = self._answers.get(key)
-        return answer if answer is not None and answer.session_id == session_id else None
+    def find(self, key: str, session_id: str) -> RenderedPage | None:
+        """Return a stored page, or None if it was evicted or belongs to another session."""
+        page = self._pages.get(key)
+        return page if page is not None and page.session_id == session_id else None

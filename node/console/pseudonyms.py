@@ -1,7 +1,7 @@
-"""Pseudonyms of people who sign in at the department's provider.
+"""Pseudonyms of the users who sign in through the department's identity provider.
 
-The ledger names a person by a pseudonym, and this node keeps whose it is in `people.json`. The
-department can answer who decided something, and no other member can.
+The ledger records only a user's pseudonym, and this node stores the mapping in `people.json`. The
+department can therefore find out who made a decision, but no other member can.
 """
 
 import contextlib
@@ -16,31 +16,35 @@ PEOPLE_FILE = "people.json"
 
 
 class Pseudonyms:
-    """The people who signed in here, by pseudonym. Its methods block."""
+    """Maps pseudonyms to the users who have signed in at this node. Methods block."""
 
-    def __init__(self, folder: Path, identity: Identity) -> None:
-        """Read the list. An unreadable one begins anew: the pseudonyms stay the same."""
-        self._path = folder / PEOPLE_FILE
+    def __init__(self, directory: Path, identity: Identity) -> None:
+        """Load the mapping, or start empty if it is unreadable. Pseudonyms are deterministic."""
+        self._path = directory / PEOPLE_FILE
         self._identity = identity
         self._lock = threading.Lock()
-        self._known: dict[str, dict[str, str]] = {}
+        self._users: dict[str, dict[str, str]] = {}
         with contextlib.suppress(OSError, ValueError, TypeError):
-            self._known = dict(json.loads(self._path.read_bytes()))
+            self._users = dict(json.loads(self._path.read_bytes()))
 
     def remember(self, subject: str, name: str) -> str:
-        """Return a person's pseudonym. subject: issuer and subject of the identity token.
+        """Record a user and return their pseudonym.
 
-        Raises Unavailable if the list cannot be written.
+        Args:
+            subject: Issuer and subject of the ID token.
+
+        Raises:
+            Unavailable: The file cannot be written.
         """
         actor = f"person-{self._identity.derive('person', subject.encode())[:6].hex()}"
         entry = {"subject": subject, "name": name}
         with self._lock:
-            if self._known.get(actor) != entry:
-                known = self._known | {actor: entry}
-                write_whole(self._path, json.dumps(known, indent=1).encode(), mode=0o600)
-                self._known = known
+            if self._users.get(actor) != entry:
+                users = self._users | {actor: entry}
+                write_whole(self._path, json.dumps(users, indent=1).encode(), mode=0o600)
+                self._users = users
         return actor
 
     def name(self, actor: str) -> str:
-        """Return the name behind a pseudonym, or the pseudonym if nobody has it."""
-        return self._known.get(actor, {}).get("name", actor)
+        """Return the name for a pseudonym, or the pseudonym itself if it is unknown."""
+        return self._users.get(actor, {}).get("name", actor)

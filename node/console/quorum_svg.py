@@ -1,4 +1,4 @@
-"""Drawings that several pages share: the seal, a ring with an arc for each voter."""
+"""Draws the seal as SVG: a ring with one arc per voter, which shows who signed a certificate."""
 
 import math
 from collections.abc import Sequence
@@ -6,30 +6,31 @@ from collections.abc import Sequence
 from markupsafe import Markup
 
 CENTRE, RADIUS, GAP_DEGREES = 12, 9.2, 16
-"""Measures of the seal, in a square of 24 units. The gap is between two arcs."""
+"""Geometry of the seal in a 24×24 view box. The gap separates adjacent arcs."""
 
 VOTERS_SHOWN_MAX = 24
-"""Beyond so many voters the arcs would touch, and the seal becomes one arc of the signed share."""
+"""Most arcs that fit. With more voters, the arcs show the proportion that signed."""
 
 
-def seal(signed: Sequence[bool], *, checked: bool = False) -> Markup:
-    """Draw a seal: an arc for each voter, clockwise from the top. Thick arcs have signed.
+def draw_seal(signed: Sequence[bool], *, checked: bool = False) -> Markup:
+    """Draw one arc per voter, clockwise from the top. Signers have thick arcs.
 
-    checked: whether this browser has checked the signatures. A server cannot know that.
+    Args:
+        checked: Whether the browser has verified the signatures, which the server cannot know.
     """
     if len(signed) > VOTERS_SHOWN_MAX:
-        thick = round(VOTERS_SHOWN_MAX * sum(signed) / len(signed))
-        signed = [place < thick for place in range(VOTERS_SHOWN_MAX)]
+        signed_arcs = round(VOTERS_SHOWN_MAX * sum(signed) / len(signed))
+        signed = [index < signed_arcs for index in range(VOTERS_SHOWN_MAX)]
     gap = min(GAP_DEGREES, 180 / max(1, len(signed)))
     parts = []
-    for place, has_signed in enumerate(signed):
-        each = 360 / len(signed)
-        start, end = each * (place - 0.5) + gap / 2, each * (place + 0.5) - gap / 2
-        kind = "signed" if has_signed else "unsigned"
+    for index, has_signed in enumerate(signed):
+        arc_degrees = 360 / len(signed)
+        start, end = arc_degrees * (index - 0.5) + gap / 2, arc_degrees * (index + 0.5) - gap / 2
+        css_class = "signed" if has_signed else "unsigned"
         arc = f"{RADIUS} {RADIUS} 0 {int(end - start > 180)} 1 {_point(end)}"
-        parts.append(f'<path class="{kind}" d="M{_point(start)}A{arc}"/>')
-    kind, size = ("checked", 3.1) if checked else ("unchecked", 2.6)
-    parts.append(f'<circle class="{kind}" cx="{CENTRE}" cy="{CENTRE}" r="{size}"/>')
+        parts.append(f'<path class="{css_class}" d="M{_point(start)}A{arc}"/>')
+    css_class, size = ("checked", 3.1) if checked else ("unchecked", 2.6)
+    parts.append(f'<circle class="{css_class}" cx="{CENTRE}" cy="{CENTRE}" r="{size}"/>')
     return Markup(f'<svg viewBox="0 0 24 24" aria-hidden="true">{"".join(parts)}</svg>')  # noqa: S704 (numbers only)
 
 

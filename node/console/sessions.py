@@ -1,7 +1,7 @@
-"""Sessions of people in the browser, and the pauses after wrong tokens.
+"""Browser sessions, and throttling of failed sign-ins.
 
-A cookie holds its session, and a key of this process signs it. So sessions cost the node no memory,
-and a restart ends them all. A token's session ends with the token.
+A session is stored in a cookie that is signed with a per-process key. Sessions therefore use no
+server memory, and a restart ends them all. A token-based session ends with its token.
 """
 
 import asyncio
@@ -18,20 +18,20 @@ from cachetools import LRUCache
 from itsdangerous import BadData, Signer, URLSafeSerializer
 
 from node.credentials.tokens import Token, holder
-from node.roles import READERS
+from node.roles import READER_ROLES
 from node.tasks.department import Department
 
 T = TypeVar("T")
 
-COOKIE = "concordat-session"
+SESSION_COOKIE = "concordat-session"
 
-SESSION_MS = 10 * 3_600_000
-"""Longest session: a working day."""
+SESSION_LIFETIME_MS = 10 * 3_600_000
+"""Maximum session lifetime: one working day."""
 
-ENDED_MAX = 10_000
-"""Limit of the sessions that are remembered as signed out.
+REVOKED_MAX = 10_000
+"""Most signed-out sessions in the revocation list.
 
-Beyond it, all sessions end that the person with most of them has begun so far.
+When the list is full, all existing sessions of the user with the most entries are revoked together.
 """
 
 
@@ -64,15 +64,17 @@ class CookieSigner:
 
 
 class SessionContent(msgspec.Struct, array_like=True, frozen=True):
-    """The content of a session's cookie.
+    """The content of a session cookie.
 
-    digest: SHA-256 of the token, "" if the department's provider let the person in. actor: the name
-    on the ledger. name: shown to the person. roles: which the person may take; the first one counts
-    now.
+    Attributes:
+        digest: SHA-256 of the token, or "" after an OpenID Connect sign-in.
+        actor: The user's name on the ledger.
+        name: The display name.
+        roles: The roles that the user may switch between. The first is active.
     """
 
     session_id: str
-    began_at_ms: int
+    started_at_ms: int
     department: str
     digest: str
     actor: str
@@ -81,152 +83,160 @@ class SessionContent(msgspec.Struct, array_like=True, frozen=True):
     expires_at_ms: int
 
     @property
-    def person(self) -> str:
-        """Return whose session it is, the same for all of a person's sessions."""
+    def user(self) -> str:
+        """The user's identifier, which is the same in all of their sessions."""
         return holder(self.department, self.actor)
 
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """An open session. token: as the routes take it. csrf_token: see `node.console.csrf`."""
+    """A valid session, with the token to pass to API route functions and its CSRF token."""
 
-    kept: SessionContent
-    service: Department
+    content: SessionContent
+    department: Department
     token: Token
     csrf_token: str
 
 
 class Sessions:
-    """The sessions at one node."""
+    """Creates, validates and revokes the sessions of one node."""
 
-    def __init__(self, service: Department) -> None:
-        """Begin without sessions."""
-        self._service = service
+    def __init__(self, department: Department) -> None:
+        """Generate a signing key and start with an empty revocation list."""
+        self._department = department
         self.signer = CookieSigner()
         self._lock = Lock()
-        self._ended: dict[str, tuple[str, int]] = {}  # person and end, by session
-        self._all_ended_ms: dict[str, int] = {}  # by person: no session counts that began before
+        self._revoked: dict[str, tuple[str, int]] = {}  # session id -> (user, expiry)
+        # user -> time up to which all started sessions are revoked
+        self._revoked_up_to_ms: dict[str, int] = {}
 
-    def with_token(self, secret: str) -> Session | None:
-        """Begin a session for the holder of a token.
+    def start_with_token(self, secret: str) -> Session | None:
+        """Start a session with an API token.
 
-        Returns None if the token is not valid or may not read the ledger.
+        Returns None if the token is invalid or may not read the ledger.
         """
-        now_ms = self._service.node.clock.now_ms()
-        for service in self._service.departments:
-            token = service.tokens.find(secret)
-            if token is None or token.role not in READERS:
+        now_ms = self._department.node.clock.now_ms()
+        for department in self._department.departments:
+            token = department.tokens.find(secret)
+            if token is None or token.role not in READER_ROLES:
                 continue
             if token.expires_at_ms > now_ms:
-                until_ms = min(token.expires_at_ms, now_ms + SESSION_MS)
-                who = service.author.department, token.sha256, token.name, token.name
-                return self._begin(
-                    SessionContent(secrets.token_hex(8), now_ms, *who, (token.role,), until_ms)
+                until_ms = min(token.expires_at_ms, now_ms + SESSION_LIFETIME_MS)
+                identity = department.signer.department, token.sha256, token.name, token.name
+                return self._start(
+                    SessionContent(secrets.token_hex(8), now_ms, *identity, (token.role,), until_ms)
                 )
         return None
 
-    def with_roles(self, actor: str, name: str, roles: tuple[str, ...]) -> Session | None:
-        """Begin a session for a person whom the department's provider let in."""
-        now_ms = self._service.node.clock.now_ms()
-        who = self._service.author.department, "", actor, name[:100]
-        return self._begin(
-            SessionContent(secrets.token_hex(8), now_ms, *who, roles, now_ms + SESSION_MS)
+    def start_with_roles(self, actor: str, name: str, roles: tuple[str, ...]) -> Session | None:
+        """Start a session for a user whom the department's identity provider authenticated."""
+        now_ms = self._department.node.clock.now_ms()
+        identity = self._department.signer.department, "", actor, name[:100]
+        return self._start(
+            SessionContent(
+                secrets.token_hex(8), now_ms, *identity, roles, now_ms + SESSION_LIFETIME_MS
+            )
         )
 
-    def in_role(self, session: Session, role: str) -> Session | None:
-        """Return the session with another of its roles, or None if it does not have that one."""
-        kept = session.kept
-        if role not in kept.roles:
+    def switch_role(self, session: Session, role: str) -> Session | None:
+        """Return the session with another active role, or None if the user does not have it."""
+        content = session.content
+        if role not in content.roles:
             return None
-        roles = (role, *(each for each in kept.roles if each != role))
-        return self._begin(msgspec.structs.replace(kept, roles=roles))
+        roles = (role, *(other for other in content.roles if other != role))
+        return self._start(msgspec.structs.replace(content, roles=roles))
 
     def cookie(self, session: Session) -> str:
-        """Return the cookie that holds a session."""
-        return self.signer.dumps(session.kept)
+        """Return the signed cookie value for a session."""
+        return self.signer.dumps(session.content)
 
     def find(self, cookie: str) -> Session | None:
-        """Return the session of a cookie, or None if it has ended."""
-        kept = self.signer.loads(cookie, SessionContent)
-        if kept is None or kept.session_id in self._ended:
+        """Return the session in a cookie, or None if it is invalid, expired or revoked."""
+        content = self.signer.loads(cookie, SessionContent)
+        if content is None or content.session_id in self._revoked:
             return None
-        if kept.began_at_ms <= self._all_ended_ms.get(kept.person, -1):
+        if content.started_at_ms <= self._revoked_up_to_ms.get(content.user, -1):
             return None
-        return self._open(kept)
+        return self._open(content)
 
-    def end(self, session: Session) -> None:
-        """End a session, also for somebody who has copied its cookie."""
-        now_ms = self._service.node.clock.now_ms()
-        kept = session.kept
+    def revoke(self, session: Session) -> None:
+        """Revoke a session, which also invalidates any copy of its cookie."""
+        now_ms = self._department.node.clock.now_ms()
+        content = session.content
         with self._lock:
-            if len(self._ended) >= ENDED_MAX:
-                self._ended = {key: one for key, one in self._ended.items() if one[1] > now_ms}
-            if len(self._ended) >= ENDED_MAX:
-                most, _ = Counter(person for person, _ in self._ended.values()).most_common(1)[0]
-                recent = {
-                    person: ended_ms
-                    for person, ended_ms in self._all_ended_ms.items()
-                    if ended_ms + SESSION_MS > now_ms
+            if len(self._revoked) >= REVOKED_MAX:
+                self._revoked = {
+                    key: entry for key, entry in self._revoked.items() if entry[1] > now_ms
                 }
-                self._all_ended_ms = recent | {most: now_ms}
-                self._ended = {key: one for key, one in self._ended.items() if one[0] != most}
-            self._ended[kept.session_id] = kept.person, kept.expires_at_ms
+            if len(self._revoked) >= REVOKED_MAX:
+                top_user, _ = Counter(user for user, _ in self._revoked.values()).most_common(1)[0]
+                recent = {
+                    user: revoked_ms
+                    for user, revoked_ms in self._revoked_up_to_ms.items()
+                    if revoked_ms + SESSION_LIFETIME_MS > now_ms
+                }
+                self._revoked_up_to_ms = recent | {top_user: now_ms}
+                self._revoked = {
+                    key: entry for key, entry in self._revoked.items() if entry[0] != top_user
+                }
+            self._revoked[content.session_id] = content.user, content.expires_at_ms
 
-    def _begin(self, kept: SessionContent) -> Session | None:
-        """Open a session that somebody has just begun, and have that noted on the ledger."""
-        session = self._open(kept)
+    def _start(self, content: SessionContent) -> Session | None:
+        """Open a new session and queue the sign-in for the admin audit log."""
+        session = self._open(content)
         if session is not None:
-            session.service.signed_in.add((kept.actor, kept.roles[0]))
+            session.department.pending_sign_ins.add((content.actor, content.roles[0]))
         return session
 
-    def _open(self, kept: SessionContent) -> Session | None:
-        now_ms = self._service.node.clock.now_ms()
-        if kept.expires_at_ms <= now_ms:
+    def _open(self, content: SessionContent) -> Session | None:
+        now_ms = self._department.node.clock.now_ms()
+        if content.expires_at_ms <= now_ms:
             return None
-        for service in self._service.departments:
-            if service.author.department != kept.department:
+        for department in self._department.departments:
+            if department.signer.department != content.department:
                 continue
-            token: Token | None = Token(kept.actor, kept.roles[0], "", kept.expires_at_ms)  # type: ignore[arg-type]
-            if kept.digest:
-                token = service.tokens.known(kept.digest)
+            token: Token | None = Token(content.actor, content.roles[0], "", content.expires_at_ms)  # type: ignore[arg-type]
+            if content.digest:
+                token = department.tokens.known(content.digest)
             if token is not None and token.expires_at_ms > now_ms:
-                return Session(kept, service, token, self.signer.csrf_token(kept.session_id))
+                return Session(
+                    content, department, token, self.signer.csrf_token(content.session_id)
+                )
         return None
 
 
-class Pauses:
-    """Pauses after wrong tokens: each next one from an address takes twice as long.
+class LoginThrottle:
+    """Delays the responses to failed sign-ins, with exponential backoff per client address.
 
-    They only slow down errors. A right token is never kept waiting, so nobody can lock others out
-    who come through the same proxy.
+    A valid token is never delayed, so nobody can lock out other users behind the same proxy.
     """
 
     ADDRESSES_MAX = 1_000
-    """Addresses that are remembered. The one that erred longest ago is forgotten first."""
+    """Most addresses tracked. The one whose last failure is oldest is evicted first."""
 
-    PAUSED_MAX = 200
-    """Answers that are held back at a time. Beyond it, wrong tokens are answered at once."""
+    DELAYED_MAX = 200
+    """Most responses delayed at a time. Further failures get an immediate response."""
 
-    PAUSE_S_MAX = 30.0
+    DELAY_S_MAX = 30.0
 
     def __init__(self, sleep: Callable[[float], Any] = asyncio.sleep) -> None:
-        """Begin without errors. sleep: a coroutine function that waits for some seconds."""
-        self._wrong: LRUCache[str, int] = LRUCache(self.ADDRESSES_MAX)
-        self._paused = 0
+        """Start with no failures. `sleep` is a coroutine function that takes seconds."""
+        self._failures: LRUCache[str, int] = LRUCache(self.ADDRESSES_MAX)
+        self._delayed = 0
         self._sleep = sleep
 
-    async def wrong(self, address: str) -> None:
-        """Pause after a wrong token from an address."""
-        tries = self._wrong.get(address, 0) + 1
-        self._wrong[address] = tries
-        if self._paused >= self.PAUSED_MAX:
+    async def record_failure(self, address: str) -> None:
+        """Record a failed sign-in from an address, and wait."""
+        failures = self._failures.get(address, 0) + 1
+        self._failures[address] = failures
+        if self._delayed >= self.DELAYED_MAX:
             return
-        self._paused += 1
+        self._delayed += 1
         try:
-            await self._sleep(min(2.0 ** (min(tries, 10) - 1), self.PAUSE_S_MAX))
+            await self._sleep(min(2.0 ** (min(failures, 10) - 1), self.DELAY_S_MAX))
         finally:
-            self._paused -= 1
+            self._delayed -= 1
 
-    def right(self, address: str) -> None:
-        """Forget the errors of an address."""
-        self._wrong.pop(address, None)
+    def record_success(self, address: str) -> None:
+        """Clear the failure count of an address."""
+        self._failures.pop(address, None)

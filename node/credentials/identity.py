@@ -78,7 +78,7 @@ class Identity:
         """Sign with the proposal key."""
         return self._signers["proposal"].sign(message)
 
-    def seal(self, message: bytes) -> bytes:
+    def compute_mac(self, message: bytes) -> bytes:
         """Return a keyed digest that only this node can make, 32 bytes."""
         return self.derive("seal", self.node_id, message)
 
@@ -323,7 +323,7 @@ def read_spent(folder: Path) -> tuple[str, str] | None:
     except FileNotFoundError:
         return None
     except (OSError, ValueError, KeyError, TypeError):
-        return "behind", f"{path} is there and cannot be read"
+        return "rolled-back", f"{path} is there and cannot be read"
 
 
 def load_genesis(path: Path) -> GenesisFile:

@@ -11,7 +11,7 @@ from contracts.exchanges import (
 from ledger.codec import encode
 from node.credentials.record_signer import RecordSigner
 from node.exchange.batcher import Batcher
-from node.exchange.receipt_lookup import items_at, record_of
+from node.exchange.receipt_lookup import find_item_record, read_items
 from node.exchange.release_fetcher import Attempt
 from node.exchange.task_set import TaskSet
 from node.runtime.node import Node
@@ -30,7 +30,7 @@ class Acknowledger:
         self._node = node
         self._department = author.department
         self._batcher = Batcher(
-            "exchange.acknowledgements", node=node, author=author, pause_s=lambda: BATCH_DELAY_S
+            "exchange.acknowledgements", node=node, author=author, delay_s=lambda: BATCH_DELAY_S
         )
         self._acknowledged: LRUCache[bytes, bool] = LRUCache(ACKNOWLEDGED_MAX)
         self._tasks = TaskSet()
@@ -41,9 +41,9 @@ class Acknowledger:
         Args:
             receipt_record: Id of the record that contains the receipt.
         """
-        asked = attempt.asked
-        self._acknowledged[asked.exchange_id] = True
-        self._batcher.add(asked.grant_id, encode(_acknowledgement(receipt_record, receipt)))
+        request = attempt.request
+        self._acknowledged[request.exchange_id] = True
+        self._batcher.add(request.grant_id, encode(_acknowledgement(receipt_record, receipt)))
 
     def acknowledge_retry(self, attempt: Attempt, receipt_record: bytes, receipt: Receipt) -> None:
         """Acknowledge a retried exchange, unless the ledger has its acknowledgement already."""
@@ -58,13 +58,13 @@ class Acknowledger:
             leaf_index: Position of the receipt's record in the ledger.
             provider: The department that wrote that record.
         """
-        asked = attempt.asked
-        if self._acknowledged.get(asked.exchange_id):
+        request = attempt.request
+        if self._acknowledged.get(request.exchange_id):
             return
-        for line, item in items_at(
+        for line, item in read_items(
             self._node, leaf_index, kind="exchange.receipts", department=provider
         ):
-            matches = line.grant_id == asked.grant_id and item.exchange_id == asked.exchange_id
+            matches = line.grant_id == request.grant_id and item.exchange_id == request.exchange_id
             if matches and isinstance(item, Receipt):
                 self.acknowledge_retry(attempt, receipt_record, item)
                 return
@@ -77,19 +77,19 @@ class Acknowledger:
     async def _submit_if_missing(
         self, attempt: Attempt, receipt_record: bytes, receipt: Receipt
     ) -> None:
-        asked = attempt.asked
-        self._acknowledged[asked.exchange_id] = True
+        request = attempt.request
+        self._acknowledged[request.exchange_id] = True
         item = _acknowledgement(receipt_record, receipt)
         existing = await asyncio.to_thread(
-            record_of,
+            find_item_record,
             self._node.store,
             item,
-            grant_id=asked.grant_id,
+            grant_id=request.grant_id,
             department=self._department,
             since_height=attempt.since_height,
         )
         if existing is None:
-            await self._batcher.add(asked.grant_id, encode(item))
+            await self._batcher.add(request.grant_id, encode(item))
 
 
 def _acknowledgement(receipt_record: bytes, receipt: Receipt) -> Acknowledgement:

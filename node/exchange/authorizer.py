@@ -1,14 +1,14 @@
 """Authentication, replay protection and authorization of exchange requests at the provider."""
 
-from contracts.consortium import department_of_key, speaks_for
+from contracts.consortium import department_of_key, may_act_for
 from contracts.exchanges import (
     ExchangeRequest,
     SignedRequest,
-    admissible,
+    check_exchange_request,
     parse_request,
     parse_signed_request,
 )
-from contracts.grants import Grant, grant
+from contracts.grants import Grant, get_grant
 from contracts.refusals import Refusal
 from ledger.errors import Malformed
 from ledger.signatures import verify
@@ -26,7 +26,7 @@ REQUEST_AGE_MS_MAX = 300_000
 SEEN_IDS_MAX = 100_000
 """Maximum number of exchange ids that are kept in memory to detect replays."""
 
-MAYBE_STALE = ("unknown-grant", "grant-not-active", "other-version")
+MAYBE_STALE = ("unknown-grant", "grant-not-active", "version-mismatch")
 """Refusals that may only mean that this node lags behind the consumer's."""
 
 CATCH_UP_S = 1.0
@@ -47,7 +47,7 @@ class RequestAuthorizer:
 
     def speaks_for(self, sender: bytes, consumer: str) -> bool:
         """Return True if the node `sender` belongs to the department `consumer` or hosts it."""
-        return speaks_for(self._node.executed_view(), NodeId(sender), consumer)
+        return may_act_for(self._node.executed_view(), NodeId(sender), consumer)
 
     def parse(self, sender: bytes, body: bytes) -> tuple[SignedRequest, ExchangeRequest]:
         """Parse the body of the `exchange` RPC, without verifying its signature.
@@ -61,7 +61,9 @@ class RequestAuthorizer:
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
         if not self.speaks_for(sender, request.consumer):
-            raise RpcError("bad-signature", "the request is not its consumer's")
+            raise RpcError(
+                "bad-signature", "the request was not sent by the consumer that it specifies"
+            )
         return signed, request
 
     def authenticate(self, signed: SignedRequest, request: ExchangeRequest) -> None:
@@ -77,9 +79,11 @@ class RequestAuthorizer:
             or department_of_key(view, signed.key) != request.consumer
             or not verify(signed.key, statement, signed.signature)
         ):
-            raise RpcError("bad-signature", "the request is not its consumer's")
+            raise RpcError(
+                "bad-signature", "the request is not signed by its consumer for this ledger"
+            )
         if abs(self._node.clock.now_ms() - request.created_ms) > REQUEST_AGE_MS_MAX:
-            raise RpcError("stale-request", "the request's time is too far from this clock")
+            raise RpcError("stale-request", "the request's timestamp is too far from this clock")
 
     def claim_id(self, exchange_id: bytes) -> bool:
         """Mark an exchange id as used. Return False if it was used before.
@@ -90,7 +94,7 @@ class RequestAuthorizer:
         Raises:
             Unavailable: The vault cannot be read.
         """
-        if exchange_id in self._seen or self._vault.holds(exchange_id):
+        if exchange_id in self._seen or self._vault.has_entry(exchange_id):
             return False
         self._seen[exchange_id] = None
         if len(self._seen) > SEEN_IDS_MAX:
@@ -115,16 +119,18 @@ class RequestAuthorizer:
 
     def _evaluate(self, request: ExchangeRequest) -> Grant | Refusal:
         view = self._node.executed_view()
-        current = grant(view, request.grant_id)
+        current = get_grant(view, request.grant_id)
         if current is None:
             return Refusal("unknown-grant", request.grant_id.hex())
         if self._revocations.is_pending(request.grant_id):
-            return Refusal("grant-revoked", "the revocation is on its way to the ledger")
+            return Refusal("grant-revoked", "a revocation of the grant is being submitted")
         times_ms = [self._node.ledger_clock.now_ms()]
         if self._node.ledger_clock.ahead_ms:  # the grant must be valid by the local clock too
             times_ms.append(self._node.clock.now_ms())
         for time_ms in times_ms:
-            refusal = admissible(view, current, request, provider=self._department, time_ms=time_ms)
+            refusal = check_exchange_request(
+                view, current, request, provider=self._department, time_ms=time_ms
+            )
             if refusal is not None:
                 return refusal
         return current

@@ -1,14 +1,15 @@
-"""A task that decides requests by the department's own policies, as soon as they are on the ledger.
+"""Background task that decides grant requests automatically, by the department's policies.
 
-It wakes only when a block requests or amends a grant, so exchanges cost it nothing. At the start it
-reads the grants of each dataset with a policy, in small steps. If a policy permits or forbids a
-request, the node submits a signed record that cites it. If not, the request waits for a steward.
+The task wakes only when a block requests or amends a grant, so it adds no cost to exchanges. At
+startup it scans the grants of each dataset that has a policy. If a policy permits or forbids a
+request, the node submits a signed record that cites the policy. Otherwise the request is left to a
+steward.
 
-No policy approves a renewal with limits, nor a second grant with limits on the same dataset.
-Otherwise a consumer could get more than any limit by one request after the other.
+A policy never approves a renewal with limits, or a second grant with limits on the same dataset.
+Otherwise a consumer could exceed any limit by sending one request after another.
 
-The ledger refuses the record if a steward or another node of the department was faster. Then
-nothing is lost.
+If a steward or another node of the department decides first, the ledger rejects this node's record,
+which is harmless.
 """
 
 import asyncio
@@ -19,169 +20,179 @@ import structlog
 from msgspec.structs import replace
 
 from audit.cedar import ENGINE, decide
-from contracts.catalogue import Dataset, dataset
-from contracts.grants import Grant, GrantAmend, grant
+from contracts.catalogue import Dataset, get_dataset
+from contracts.grants import Grant, GrantAmend, get_grant
 from contracts.limits import Limits
-from contracts.policies import Citation, GrantForbid, GrantPermit, policy
-from contracts.state import View, grants_list, held_list, policy_key
+from contracts.policies import Citation, GrantForbid, GrantPermit, get_policy
+from contracts.state import View, consumer_grants_list, grants_list, policy_key
 from ledger import store_keys
 from ledger.blocks import parse_any_leaf
 from ledger.codec import Decoder, Format, encode
 from ledger.records import HEADER_BYTES_MAX, RecordLeaf, record_of_leaf
-from ledger.store_keys import find_header, place_of, read_document, read_leaf
+from ledger.store_keys import find_header, hash_key, read_document, read_leaf
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
-from node.replica.chain import REQUESTING
+from node.replica.chain import GRANT_REQUEST_KINDS
 from node.replica.ports import Rejected
 from node.runtime.node import Node, OutcomeUnknown
 
 _AMEND: Decoder[GrantAmend] = Decoder(GrantAmend, what="amendment", bytes_max=HEADER_BYTES_MAX)
 
-_ASKING = tuple(kind.encode() for kind in REQUESTING)
+_REQUEST_KINDS = tuple(kind.encode() for kind in GRANT_REQUEST_KINDS)
 
 ACTOR = "policy engine"
 
-AGAIN_S = 10.0
-"""Pause before a decision is tried again that the ledger could not take, in seconds."""
+RETRY_S = 10.0
+"""Delay before retrying a decision that the ledger could not accept."""
 
-NO_POLICY_S = 0.1
-"""Pause before the next look for a first policy, or for a replaced one, in seconds."""
+POLICY_POLL_S = 0.1
+"""Delay before checking again whether a policy was published or replaced."""
 
-DECIDING_MAX = 100
-"""Limit of the decisions under way."""
+CONCURRENT_DECISIONS_MAX = 100
+"""Maximum number of concurrent decisions."""
 
-LOOKED_AT_ONCE = 16
-"""Grants that the event loop reads before it serves others, in 1 or 2 ms."""
+SCAN_BATCH_SIZE = 16
+"""Number of grants to read (in 1 or 2 ms) before yielding to the event loop."""
 
-EARLIER_MAX = 64
-"""Limit of a consumer's earlier requests that are looked at. After more, a steward decides."""
+EARLIER_REQUESTS_MAX = 64
+"""Maximum number of a consumer's earlier requests to examine. With more, a steward decides."""
 
-INLINE_CHARACTERS = 4_096
-"""Largest policy, in characters, that the event loop evaluates itself, in about a millisecond.
-Larger ones go to a thread, which takes longer."""
+INLINE_POLICY_CHARACTERS_MAX = 4_096
+"""Size of the largest policy that is evaluated on the event loop, in about a millisecond.
+
+Larger policies are evaluated in a thread, which has more overhead.
+"""
 
 log = structlog.get_logger("concordat.approvals")
 
 
 @dataclass(frozen=True, slots=True)
-class _Question:
-    """A grant with a waiting version, its dataset, and the digest of the policy.
+class _PolicyInput:
+    """A pending grant request, with everything needed to evaluate it.
 
-    adds: whether the version's limits would come on top of others that the consumer has or had.
+    Attributes:
+        policy_digest: Digest of the policy document.
+        stacks_limits: Whether its limits would add to others that the consumer has or had.
     """
 
     grant: Grant
-    offered: Dataset
-    document: bytes
-    adds: bool
+    dataset: Dataset
+    policy_digest: bytes
+    stacks_limits: bool
 
 
-class Approver:
-    """The policy engine. decided: number of automatic decisions since the start."""
+class AutoApprover:
+    """Evaluates pending grant requests against policies and submits the decisions.
+
+    Attributes:
+        decided: Number of automatic decisions since the node started.
+    """
 
     def __init__(self, *, node: Node, author: RecordSigner) -> None:
         self._node = node
         self._author = author
-        self._deciding: set[asyncio.Task[None]] = set()
-        self._unread = range(0)
+        self._decision_tasks: set[asyncio.Task[None]] = set()
+        self._unread_heights = range(0)
         self._has_unread = asyncio.Event()
         self.decided = 0
 
     async def run(self) -> None:
-        """Decide each request. When cancelled, submitted decisions still reach the ledger."""
-        await self._node.until_whole()  # the policies are documents of older blocks
-        self._node.events.on_request.append(self._hear)
+        """Decide requests until cancelled. Decisions already submitted still reach the ledger."""
+        await self._node.until_whole()  # policies are stored in older blocks
+        self._node.events.on_request.append(self._on_grant_request)
         try:
             await self._decide_all()
         finally:
-            self._node.events.on_request.remove(self._hear)
-            for task in self._deciding:
+            self._node.events.on_request.remove(self._on_grant_request)
+            for task in self._decision_tasks:
                 task.cancel()
-            await asyncio.gather(*self._deciding, return_exceptions=True)
+            await asyncio.gather(*self._decision_tasks, return_exceptions=True)
 
-    def _hear(self, first: int, last: int) -> None:
-        self._unread = range(self._unread.start if self._unread else first, last + 1)
+    def _on_grant_request(self, first: int, last: int) -> None:
+        self._unread_heights = range(
+            self._unread_heights.start if self._unread_heights else first, last + 1
+        )
         self._has_unread.set()
 
     async def _decide_all(self) -> None:
-        await self._catch_up()
+        await self._decide_backlog()
         while await self._has_unread.wait():
             self._has_unread.clear()
-            heights, self._unread = self._unread, range(0)
+            heights, self._unread_heights = self._unread_heights, range(0)
             if not self._has_policy():
-                await asyncio.sleep(NO_POLICY_S)
+                await asyncio.sleep(POLICY_POLL_S)
                 continue
             for height in heights:
-                for grant_id in self._asked_in(height):
-                    await self._begin(grant_id)
+                for grant_id in self._grants_requested_in(height):
+                    await self._start_decision(grant_id)
 
-    async def _begin(self, grant_id: bytes) -> None:
-        """Start a decision in a task of its own, beside those that wait for their blocks."""
-        while len(self._deciding) >= DECIDING_MAX:
-            await asyncio.wait(self._deciding, return_when=asyncio.FIRST_COMPLETED)
-        task = asyncio.create_task(self._until_decided(grant_id))
-        self._deciding.add(task)
-        task.add_done_callback(self._deciding.discard)
+    async def _start_decision(self, grant_id: bytes) -> None:
+        """Start a decision in its own task, so that it does not wait for earlier ones to commit."""
+        while len(self._decision_tasks) >= CONCURRENT_DECISIONS_MAX:
+            await asyncio.wait(self._decision_tasks, return_when=asyncio.FIRST_COMPLETED)
+        task = asyncio.create_task(self._decide_with_retries(grant_id))
+        self._decision_tasks.add(task)
+        task.add_done_callback(self._decision_tasks.discard)
 
-    async def _catch_up(self) -> None:
-        """Decide the requests that arrived while this task did not run."""
-        for name in self._with_policy():
-            list_place = place_of(grants_list(self._author.department, name))
-            first = store_keys.list_item_key(list_place, number=0)
-            last = store_keys.list_item_key(list_place, number=2**64 - 1)
+    async def _decide_backlog(self) -> None:
+        """Decide the requests that arrived while this task was not running."""
+        for name in self._datasets_with_policy():
+            list_id = hash_key(grants_list(self._author.department, name))
+            first = store_keys.list_item_key(list_id, number=0)
+            last = store_keys.list_item_key(list_id, number=2**64 - 1)
             for number, (_, grant_id) in enumerate(self._node.store.scan(first, last)):
-                known = grant(self._node.view(), grant_id)
-                if known is not None and known.pending is not None:
-                    await self._begin(grant_id)
-                elif number % LOOKED_AT_ONCE == 0:
+                grant_state = get_grant(self._node.view(), grant_id)
+                if grant_state is not None and grant_state.pending is not None:
+                    await self._start_decision(grant_id)
+                elif number % SCAN_BATCH_SIZE == 0:
                     await asyncio.sleep(0)
 
-    def _with_policy(self) -> Iterator[str]:
-        """Yield this department's datasets that have, or had, a policy in force."""
+    def _datasets_with_policy(self) -> Iterator[str]:
+        """Yield the names of this department's datasets that have or had a policy."""
         prefix = store_keys.state_key(policy_key(self._author.department, ""))
         for key, _ in self._node.store.scan(prefix, prefix + b"\xff"):
             yield key.removeprefix(prefix).decode("ascii")
 
     def _has_policy(self) -> bool:
-        """Return True if there is any policy. Most departments publish none."""
-        return next(self._with_policy(), None) is not None
+        """Return True if the department has any policy. Most publish none."""
+        return next(self._datasets_with_policy(), None) is not None
 
-    def _asked_in(self, height: int) -> list[bytes]:
-        """Return the grants of which a block may request a version from this department."""
-        store, own = self._node.store, encode(self._author.department)
-        last, before = find_header(store.get, height), find_header(store.get, height - 1)
+    def _grants_requested_in(self, height: int) -> list[bytes]:
+        """Return the ids of grants that a block may request or amend with this provider."""
+        store, provider = self._node.store, encode(self._author.department)
+        last, previous = find_header(store.get, height), find_header(store.get, height - 1)
         assert last is not None, "an executed block is stored"
-        found = []
-        for index in range(0 if before is None else before + 1, last):
+        grant_ids = []
+        for index in range(0 if previous is None else previous + 1, last):
             leaf = read_leaf(store.get, index)
-            if not any(kind in leaf for kind in _ASKING):
-                continue  # only parsing can confirm the kind of the few others
+            if not any(kind in leaf for kind in _REQUEST_KINDS):
+                continue  # cheap prefilter; parsing confirms the kind
             parsed = parse_any_leaf(leaf)
             if not isinstance(parsed, RecordLeaf):
                 continue
             record = record_of_leaf(parsed, leaf)
-            if own not in bytes(record.header.body):
-                continue  # both kinds name their provider
+            if provider not in bytes(record.header.body):
+                continue  # both record kinds contain the provider's name
             if record.header.kind == "grant.request":
-                found.append(record.record_id)
+                grant_ids.append(record.record_id)
             elif record.header.kind == "grant.amend":
                 body: GrantAmend = _AMEND.decode(bytes(record.header.body))
-                found.append(body.grant_id)
-        return found
+                grant_ids.append(body.grant_id)
+        return grant_ids
 
-    async def _until_decided(self, grant_id: bytes) -> None:
-        while (pause_s := await self._decide(grant_id)) is not None:
-            await asyncio.sleep(pause_s)
+    async def _decide_with_retries(self, grant_id: bytes) -> None:
+        while (delay_s := await self._decide(grant_id)) is not None:
+            await asyncio.sleep(delay_s)
 
     async def _decide(self, grant_id: bytes) -> float | None:
-        """Decide a request if a policy can. Returns the seconds until another try, or None."""
-        question = self._question(grant_id)
-        if question is None:
+        """Decide a request if a policy applies. Return the retry delay in seconds, or None."""
+        policy_input = self._get_policy_input(grant_id)
+        if policy_input is None:
             return None
-        text = self.document(question.document)
-        if len(text) <= INLINE_CHARACTERS:
-            body = _decision(question, text)
+        text = self.read_policy(policy_input.policy_digest)
+        if len(text) <= INLINE_POLICY_CHARACTERS_MAX:
+            body = _evaluate_policy(policy_input, text)
         else:
-            body = await asyncio.to_thread(_decision, question, text)
+            body = await asyncio.to_thread(_evaluate_policy, policy_input, text)
         if body is None:
             return None
         kind = "grant.permit" if isinstance(body, GrantPermit) else "grant.forbid"
@@ -190,70 +201,88 @@ class Approver:
         if isinstance(outcome, OutcomeUnknown) or (
             isinstance(outcome, Rejected) and outcome.code in ("busy", "expired")
         ):
-            return AGAIN_S
-        if isinstance(outcome, Rejected) and outcome.code == "other-policy":
-            return NO_POLICY_S  # a steward has just replaced the policy
+            return RETRY_S
+        if isinstance(outcome, Rejected) and outcome.code == "policy-mismatch":
+            return POLICY_POLL_S  # a steward has just replaced the policy
         self.decided += 1
         log.info("decided by policy", kind=kind, grant=grant_id.hex()[:16], outcome=str(outcome))
         return None
 
-    def _question(self, grant_id: bytes) -> _Question | None:
-        """Return the question that a policy in force has to decide, or None."""
+    def _get_policy_input(self, grant_id: bytes) -> _PolicyInput | None:
+        """Return the policy input for a grant, or None if no policy has to decide it."""
         view = self._node.view()
-        known = grant(view, grant_id)
-        if known is None or known.pending is None:
+        grant_state = get_grant(view, grant_id)
+        if grant_state is None or grant_state.pending is None:
             return None
-        asked = known.asked
-        if asked.provider != self._author.department:
+        request = grant_state.latest_request
+        if request.provider != self._author.department:
             return None
-        in_force = policy(view, asked.provider, asked.dataset)
-        if in_force is None or in_force.document is None:
+        active_policy = get_policy(view, request.provider, request.dataset)
+        if active_policy is None or active_policy.document is None:
             return None
-        offered = dataset(view, asked.provider, asked.dataset)
-        if offered is None:
+        dataset_state = get_dataset(view, request.provider, request.dataset)
+        if dataset_state is None:
             return None
-        return _Question(known, offered, in_force.document, self._adds(view, known))
+        return _PolicyInput(
+            grant_state,
+            dataset_state,
+            active_policy.document,
+            self._stacks_limits(view, grant_state),
+        )
 
-    def _adds(self, view: View, known: Grant) -> bool:
-        """Return True if a limited request is a renewal, or follows another one that counts."""
-        asked = known.asked
-        if not _is_limited(asked.limits):
+    def _stacks_limits(self, view: View, grant_state: Grant) -> bool:
+        """Return True if a request with limits is a renewal, or follows a used or open one."""
+        request = grant_state.latest_request
+        if not _has_quantity_limits(request.limits):
             return False
-        if known.status != "requested":  # a renewal, whose limits count anew
+        if grant_state.status != "requested":  # a renewal resets the limits
             return True
-        place = place_of(held_list(known.consumer, asked.provider, asked.dataset))
-        first = store_keys.list_item_key(place, number=0)
-        last = store_keys.list_item_key(place, number=EARLIER_MAX)
+        list_id = hash_key(
+            consumer_grants_list(grant_state.consumer, request.provider, request.dataset)
+        )
+        first = store_keys.list_item_key(list_id, number=0)
+        last = store_keys.list_item_key(list_id, number=EARLIER_REQUESTS_MAX)
         for _, grant_id in self._node.store.scan(first, last):
-            if grant_id == known.grant_id:
+            if grant_id == grant_state.grant_id:
                 return False
-            earlier = grant(view, grant_id)
-            assert earlier is not None, "the list holds grants"
-            counts = earlier.exchanges or earlier.status in ("requested", "approved", "suspended")
-            if counts and _is_limited(earlier.request.limits):
+            earlier = get_grant(view, grant_id)
+            assert earlier is not None, "a listed grant exists"
+            is_used_or_open = earlier.exchanges or earlier.status in (
+                "requested",
+                "approved",
+                "suspended",
+            )
+            if is_used_or_open and _has_quantity_limits(earlier.request.limits):
                 return True
         return True
 
-    def document(self, digest: bytes) -> str:
-        """Read a policy's text from the ledger."""
+    def read_policy(self, digest: bytes) -> str:
+        """Read the text of a policy from the ledger."""
         return read_document(self._node.store.get, digest).decode("utf-8")
 
 
-def _is_limited(limits: Limits) -> bool:
-    """Return True if the limits count something."""
+def _has_quantity_limits(limits: Limits) -> bool:
+    """Return True if the limits restrict any quantity."""
     return replace(limits, hours=None, subjects_named=False) != Limits()
 
 
-def _decision(question: _Question, text: str) -> Format | None:
-    """Evaluate the policy. Returns None if a steward has to decide."""
-    known = question.grant
-    assert known.pending is not None, "something waits"
-    found = decide(text, consumer=known.consumer, request=known.asked, offered=question.offered)
-    if found.verdict == "steward" or (found.verdict == "permit" and question.adds):
+def _evaluate_policy(policy_input: _PolicyInput, text: str) -> Format | None:
+    """Return the body of the decision record, or None if a steward has to decide."""
+    grant_state = policy_input.grant
+    assert grant_state.pending is not None, "the grant has a pending version"
+    decision = decide(
+        text,
+        consumer=grant_state.consumer,
+        request=grant_state.latest_request,
+        offered=policy_input.dataset,
+    )
+    if decision.verdict == "steward" or (
+        decision.verdict == "permit" and policy_input.stacks_limits
+    ):
         return None
-    citation = Citation(question.document, ENGINE, found.policies)
-    version = known.pending.version
-    if found.verdict == "permit":
-        return GrantPermit(known.grant_id, version, citation)
-    reason = f"forbidden by policy: {', '.join(found.policies)}"[:500]
-    return GrantForbid(known.grant_id, version, citation, reason)
+    citation = Citation(policy_input.policy_digest, ENGINE, decision.policies)
+    version = grant_state.pending.version
+    if decision.verdict == "permit":
+        return GrantPermit(grant_state.grant_id, version, citation)
+    reason = f"forbidden by policy: {', '.join(decision.policies)}"[:500]
+    return GrantForbid(grant_state.grant_id, version, citation, reason)

@@ -1,12 +1,12 @@
-"""Batching of receipts, acknowledgements, voids and denials into signed records.
+"""Batches receipts, acknowledgements, voids and denials into signed records.
 
 Items accumulate while the previous batch is in flight, and during an optional delay. A busier node
-therefore makes larger batches, which helps because a block has a fixed cost at every node.
+therefore builds larger batches, which helps because a block has a fixed cost at every node.
 
-Before it submits a batch, the node runs the contract on each grant's items and leaves out those
-that the ledger would reject now. So a batch has as many items as the grants' limits allow, and a
-revoked grant delays no other. If the ledger has changed meanwhile and rejects the batch anyway,
-each grant's items are retried separately.
+Before it submits a batch, the node dry-runs the contract on each grant's items and omits those that
+the ledger would reject. So a batch has as many items as the grants' limits allow, and a revoked
+grant delays no other. If the ledger has changed meanwhile and rejects the batch anyway, each
+grant's items are retried separately.
 """
 
 import asyncio
@@ -35,26 +35,28 @@ from node.exchange.vault import PendingEntry
 from node.replica import ports
 from node.runtime.node import Node, OutcomeUnknown
 
-DISK_UNAVAILABLE = "the node cannot write to its disk; its operator sees why in its alarms"
-"""The text for other nodes and apps. Path and cause stay in this node's alarms."""
+DISK_UNAVAILABLE = (
+    "the node cannot write to its disk; its operator can find the cause in the alarms"
+)
+"""Error detail for other nodes and applications. Path and cause appear only in local alarms."""
 
 ACTOR = "exchange gateway"
-"""The actor that these records name."""
+"""The actor of the records that the gateway writes."""
 
 ITEMS_MAX = 2_000
-"""Limit of the items in one batch."""
+"""Maximum number of items in one batch."""
 
-WAITING_MAX = 20_000
-"""Limit of the items that wait for a batch. Beyond it, items are refused as busy."""
+QUEUE_LENGTH_MAX = 20_000
+"""Maximum queue length. Further items are rejected as `busy` (backpressure)."""
 
-TRIES_MAX = 3
-"""Limit of the records with which one item is submitted."""
+ATTEMPTS_MAX = 3
+"""Maximum number of times that one item is submitted."""
 
-TRANSIENT_REJECTIONS = ("busy", "expired", "key-spent", "not-yet-valid", "quota-exceeded")
+TRANSIENT_REJECTIONS = ("busy", "expired", "key-disabled", "not-yet-valid", "quota-exceeded")
 """Rejections after which a void or revocation is resubmitted, at the latest after a restart."""
 
 TIMEOUT_S = 30.0
-"""Seconds for which others wait until a record is certified."""
+"""How long callers wait for a record to be certified."""
 
 _BODIES: Mapping[str, Callable[..., Format]] = {
     "exchange.receipts": Receipts,
@@ -68,10 +70,10 @@ log = structlog.get_logger("concordat.exchange")
 
 @dataclass(frozen=True, slots=True)
 class CertifiedItem:
-    """An item that is certified on the ledger, with its record and place."""
+    """The certified record that contains an item, and its location on the ledger."""
 
     record: Record
-    place: ports.Accepted
+    location: ports.Accepted
 
 
 Outcome = CertifiedItem | ports.Rejected | OutcomeUnknown
@@ -79,8 +81,12 @@ Outcome = CertifiedItem | ports.Rejected | OutcomeUnknown
 
 @dataclass(frozen=True, slots=True)
 class ReceiptTerms:
-    """The terms of a receipt: version, purpose and legal basis of its grant. subjects_epoch: of
-    the key of its subject tags."""
+    """The grant terms under which a receipt is issued.
+
+    Attributes:
+        version: Version of the grant.
+        subjects_epoch: Epoch of the key of the receipt's subject tags.
+    """
 
     version: int
     purpose: str
@@ -94,19 +100,21 @@ class _Item:
     data: bytes
     rows: int
     size_bytes: int
-    right: ReceiptTerms | None
-    begun: PendingEntry | None
-    leaving: Callable[[], ports.Rejected | None] | None
+    terms: ReceiptTerms | None
+    vault_entry: PendingEntry | None
+    precheck: Callable[[], ports.Rejected | None] | None
     done: asyncio.Future[Outcome]
 
 
 class Batcher:
-    """A queue that puts items of one kind on the ledger.
+    """A queue that submits items of one record kind to the ledger in batches.
 
-    pause_s(): time that items gather after the first one, unless one has less. keep: writes to
-    disk, for a whole batch, the data that has to be there before its record may be on the ledger.
-    One batch is under way at a time, however long an outage lasts. So the next one becomes larger.
-    Invariant: while an item waits, `_go` is due, or a batch is under way.
+    Only one batch is in flight at a time, however long an outage lasts; the next one grows
+    meanwhile. Invariant: while an item is queued, `_flush` is scheduled or a batch is in flight.
+
+    Args:
+        delay_s: Returns how long to collect items after the first. `add` can shorten this.
+        persist: Writes a batch's vault entries, which must be durable before it is submitted.
     """
 
     def __init__(
@@ -115,17 +123,17 @@ class Batcher:
         *,
         node: Node,
         author: RecordSigner,
-        pause_s: Callable[[], float] = lambda: 0.0,
-        keep: Callable[[Sequence[PendingEntry]], Awaitable[None]] | None = None,
+        delay_s: Callable[[], float] = lambda: 0.0,
+        persist: Callable[[Sequence[PendingEntry]], Awaitable[None]] | None = None,
     ) -> None:
         self._kind = kind
         self._node = node
         self._author = author
-        self._pause_s = pause_s
-        self._keep = keep
-        self._waiting: list[_Item] = []
-        self._due: asyncio.TimerHandle | None = None
-        self._latest_s = 0.0
+        self._delay_s = delay_s
+        self._persist = persist
+        self._queue: list[_Item] = []
+        self._flush_timer: asyncio.TimerHandle | None = None
+        self._deadline_s = 0.0
         self._task: asyncio.Task[None] | None = None
 
     def add(
@@ -135,103 +143,116 @@ class Batcher:
         *,
         rows: int = 0,
         size_bytes: int = 0,
-        right: ReceiptTerms | None = None,
-        begun: PendingEntry | None = None,
-        leaving: Callable[[], ports.Rejected | None] | None = None,
-        pause_s: float | None = None,
+        terms: ReceiptTerms | None = None,
+        vault_entry: PendingEntry | None = None,
+        precheck: Callable[[], ports.Rejected | None] | None = None,
+        delay_s: float | None = None,
     ) -> asyncio.Future[Outcome]:
-        """Put an item on the ledger. The future is its place once certified, or the reason why it
-        has none. right, begun: of a receipt.
+        """Queue an item for the ledger.
 
-        leaving: called in the iteration that submits the batch; returns a reason to leave the item
-        out. pause_s: time that items may still gather, if the batcher's pause does not end before.
+        Args:
+            data: The encoded item.
+            terms: For a receipt, the terms of its grant.
+            vault_entry: For a receipt, the entry to persist before submission.
+            precheck: Called in the loop iteration that submits the batch. If it returns a
+                rejection, the item is omitted.
+            delay_s: Flush after this delay, unless the batcher's own delay expires first.
+
+        Returns:
+            A future for the certified item, or for the reason why it was not certified.
         """
         loop = asyncio.get_running_loop()
         done: asyncio.Future[Outcome] = loop.create_future()
-        if len(self._waiting) >= WAITING_MAX:
-            busy = "too many exchanges are under way"
+        if len(self._queue) >= QUEUE_LENGTH_MAX:
+            busy = "too many exchanges are in progress"
             done.set_result(ports.Rejected("busy", busy, retry_after_ms=1_000))
             return done
-        self._waiting.append(_Item(grant_id, data, rows, size_bytes, right, begun, leaving, done))
-        if len(self._waiting) == 1:
-            self._latest_s = loop.time() + self._pause_s()  # else new items could delay it for ever
-        if pause_s is not None or len(self._waiting) == 1:
-            if self._due is not None:
-                self._due.cancel()
-            due_s = self._latest_s if pause_s is None else loop.time() + pause_s
-            self._due = loop.call_at(min(due_s, self._latest_s), self._go)
+        self._queue.append(
+            _Item(grant_id, data, rows, size_bytes, terms, vault_entry, precheck, done)
+        )
+        if len(self._queue) == 1:
+            self._deadline_s = loop.time() + self._delay_s()  # bounds the total delay
+        if delay_s is not None or len(self._queue) == 1:
+            if self._flush_timer is not None:
+                self._flush_timer.cancel()
+            due_s = self._deadline_s if delay_s is None else loop.time() + delay_s
+            self._flush_timer = loop.call_at(min(due_s, self._deadline_s), self._flush)
         return done
 
     async def stop(self) -> None:
-        """Send the waiting items, and wait for their outcomes."""
-        while self._waiting or self._task is not None:
-            self._go()
-            assert self._task is not None, "an item waits, or a batch is under way"
+        """Submit the queued items and wait for their outcomes."""
+        while self._queue or self._task is not None:
+            self._flush()
+            assert self._task is not None, "an item is queued or a batch is in flight"
             await asyncio.wait([self._task])
 
-    def _go(self) -> None:
-        """Send the waiting items. The rest follows once a batch has ended."""
-        if self._due is not None:
-            self._due.cancel()
-            self._due = None
-        if self._waiting and self._task is None:
-            self._task = asyncio.create_task(self._send(self._take()))
-            self._task.add_done_callback(self._sent)
+    def _flush(self) -> None:
+        """Submit the next batch, unless one is in flight."""
+        if self._flush_timer is not None:
+            self._flush_timer.cancel()
+            self._flush_timer = None
+        if self._queue and self._task is None:
+            self._task = asyncio.create_task(self._send(self._dequeue_batch()))
+            self._task.add_done_callback(self._on_batch_done)
 
-    def _sent(self, _: asyncio.Task[None]) -> None:
+    def _on_batch_done(self, _: asyncio.Task[None]) -> None:
         self._task = None
-        if self._due is None:
-            self._go()
+        if self._flush_timer is None:
+            self._flush()
 
-    def _take(self) -> list[_Item]:
-        """Take the next batch: at most ITEMS_MAX items of at most LINES_MAX grants, in order.
+    def _dequeue_batch(self) -> list[_Item]:
+        """Dequeue at most `ITEMS_MAX` items of at most `LINES_MAX` grants, in order.
 
-        All items of one grant have the same right.
+        Within a batch, all items of one grant have the same terms.
         """
-        rights: dict[bytes, ReceiptTerms | None] = {}
-        taken: list[_Item] = []
-        left: list[_Item] = []
-        for item in self._waiting:
-            if item.grant_id in rights:
-                fits = rights[item.grant_id] == item.right
+        terms_by_grant: dict[bytes, ReceiptTerms | None] = {}
+        batch: list[_Item] = []
+        remaining: list[_Item] = []
+        for item in self._queue:
+            if item.grant_id in terms_by_grant:
+                fits = terms_by_grant[item.grant_id] == item.terms
             else:
-                fits = len(rights) < LINES_MAX
-            if fits and len(taken) < ITEMS_MAX:
-                rights[item.grant_id] = item.right
-                taken.append(item)
+                fits = len(terms_by_grant) < LINES_MAX
+            if fits and len(batch) < ITEMS_MAX:
+                terms_by_grant[item.grant_id] = item.terms
+                batch.append(item)
             else:
-                left.append(item)
-        self._waiting = left
-        return taken
+                remaining.append(item)
+        self._queue = remaining
+        return batch
 
     async def _send(self, items: Sequence[_Item]) -> None:
         try:
-            if self._keep is not None:
-                await self._keep([item.begun for item in items if item.begun is not None])
+            if self._persist is not None:
+                await self._persist(
+                    [item.vault_entry for item in items if item.vault_entry is not None]
+                )
             await self._submit(items)
         except Unavailable as error:
-            log.error("a batch is not kept", kind=self._kind, error=str(error), remedy=error.remedy)
-            _finish(items, ports.Rejected("disk-unavailable", DISK_UNAVAILABLE))
+            log.error(
+                "cannot persist batch", kind=self._kind, error=str(error), remedy=error.remedy
+            )
+            _resolve(items, ports.Rejected("disk-unavailable", DISK_UNAVAILABLE))
         except Exception as error:
-            log.error("a batch failed", kind=self._kind, error=repr(error))
-            _finish(items, ports.Rejected("internal-error", type(error).__name__))
+            log.error("batch failed", kind=self._kind, error=repr(error))
+            _resolve(items, ports.Rejected("internal-error", type(error).__name__))
             raise
 
-    async def _submit(self, items: Sequence[_Item], tries: int = TRIES_MAX) -> None:
-        """Submit the items that may still leave. If the ledger refuses them, try each grant's."""
-        left = []
+    async def _submit(self, items: Sequence[_Item], attempts: int = ATTEMPTS_MAX) -> None:
+        """Submit the items that pass their checks. After a rejection, retry grant by grant."""
+        candidates = []
         for item in sorted(items, key=_grant_of):
             if item.done.cancelled():
-                continue  # its caller has given up
-            stopped = None if item.leaving is None else item.leaving()
-            if stopped is None:
-                left.append(item)
+                continue  # the caller has cancelled
+            rejection = None if item.precheck is None else item.precheck()
+            if rejection is None:
+                candidates.append(item)
             else:
-                _finish([item], stopped)
-        ordered = self._admitted(left)
+                _resolve([item], rejection)
+        ordered = self._filter_admissible(candidates)
         if not ordered:
             return
-        lines = _lines(ordered)
+        lines = _build_lines(ordered)
         record = self._author.build(
             UnsignedRecord(
                 kind=self._kind,
@@ -243,96 +264,105 @@ class Batcher:
         )
         outcome = await self._node.submit(record.to_bytes(), wait="certified", timeout_s=None)
         if isinstance(outcome, ports.Accepted):
-            _finish(ordered, CertifiedItem(record, outcome))
-        elif isinstance(outcome, ports.Rejected) and outcome.code != "busy" and tries > 1:
+            _resolve(ordered, CertifiedItem(record, outcome))
+        elif isinstance(outcome, ports.Rejected) and outcome.code != "busy" and attempts > 1:
             parts = [list(part) for _, part in itertools.groupby(ordered, key=_grant_of)]
-            await asyncio.gather(*(self._submit(part, tries - 1) for part in parts))
+            await asyncio.gather(*(self._submit(part, attempts - 1) for part in parts))
         else:
-            _finish(ordered, outcome)
+            _resolve(ordered, outcome)
 
-    def _admitted(self, items: Sequence[_Item]) -> list[_Item]:
-        """Return the items that the next block would accept, and finish the others.
+    def _filter_admissible(self, items: Sequence[_Item]) -> list[_Item]:
+        """Return the items that the next block would accept, and reject the others.
 
-        The items are sorted by grant.
+        The items must be sorted by grant.
         """
         admitted: list[_Item] = []
-        for _, found in itertools.groupby(items, key=_grant_of):
-            part = list(found)
+        for _, group in itertools.groupby(items, key=_grant_of):
+            part = list(group)
             amounts = [(item.rows, item.size_bytes) for item in part]
-            line = partial(_line, part[0], bytes(32))
-            refused = refusals(self._node, self._author.department, self._kind, amounts, line)
-            for item, refusal in zip(part, refused, strict=True):
+            build_line = partial(_build_line, part[0], bytes(32))
+            rejections = predict_rejections(
+                self._node, self._author.department, self._kind, amounts, build_line
+            )
+            for item, refusal in zip(part, rejections, strict=True):
                 if refusal is None:
                     admitted.append(item)
                 else:
-                    _finish([item], refusal)
+                    _resolve([item], refusal)
         return admitted
 
 
-def refusals(
+def predict_rejections(
     node: Node,
     department: str,
     kind: str,
     amounts: Sequence[tuple[int, int]],
-    line: Callable[[int, int, int], ReceiptLine | Line],
+    build_line: Callable[[int, int, int], ReceiptLine | Line],
 ) -> list[ports.Rejected | None]:
-    """Return why the next block would refuse a department's items of one grant.
+    """Predict which of a department's items under one grant the next block would reject.
 
-    None stands for each that it accepts. An item is accepted if it fits after the accepted ones
-    before it. amounts: rows and bytes of each item. line(count, rows, size_bytes): makes the
-    grant's line.
+    An item is accepted if it stays within the limits together with the accepted items before it.
+
+    Args:
+        amounts: Rows and bytes of each item.
+        build_line: Builds the grant's line from an item count, rows and bytes.
+
+    Returns:
+        For each item its rejection, or None if it would be accepted.
     """
-    trial = node.replica.chain.trial(time_ms=node.ledger_clock.now_ms())
+    trial = node.replica.chain.dry_run(time_ms=node.ledger_clock.now_ms())
 
-    def refusal(count: int, rows: int, size_bytes: int) -> ports.Rejected | None:
-        body = _BODIES[kind]((line(count, rows, size_bytes),))
-        found = trial.would_refuse(kind, body, department=department, actor=ACTOR, items=count)
-        return None if found is None else ports.Rejected(found.code, found.detail)
+    def dry_run(count: int, rows: int, size_bytes: int) -> ports.Rejected | None:
+        body = _BODIES[kind]((build_line(count, rows, size_bytes),))
+        result = trial.dry_run(kind, body, department=department, actor=ACTOR, items=count)
+        return None if result is None else ports.Rejected(result.code, result.detail)
 
-    if refusal(len(amounts), *map(sum, zip(*amounts, strict=True))) is None:
+    if dry_run(len(amounts), *map(sum, zip(*amounts, strict=True))) is None:
         return [None] * len(amounts)
-    found: list[ports.Rejected | None] = []
-    count = all_rows = all_bytes = 0
-    least: tuple[int, int, ports.Rejected] | None = None
+    result: list[ports.Rejected | None] = []
+    count = total_rows = total_bytes = 0
+    smallest: tuple[int, int, ports.Rejected] | None = None
     for rows, size_bytes in amounts:
-        if least is not None and rows >= least[0] and size_bytes >= least[1]:
-            found.append(least[2])  # less than this did not fit before
+        if smallest is not None and rows >= smallest[0] and size_bytes >= smallest[1]:
+            result.append(smallest[2])  # a smaller item was already rejected
             continue
-        refused = refusal(count + 1, all_rows + rows, all_bytes + size_bytes)
-        found.append(refused)
-        if refused is None:
-            count, all_rows, all_bytes = count + 1, all_rows + rows, all_bytes + size_bytes
+        rejection = dry_run(count + 1, total_rows + rows, total_bytes + size_bytes)
+        result.append(rejection)
+        if rejection is None:
+            count, total_rows, total_bytes = count + 1, total_rows + rows, total_bytes + size_bytes
         else:
-            least = rows, size_bytes, refused
-    return found
+            smallest = rows, size_bytes, rejection
+    return result
 
 
 def _grant_of(item: _Item) -> bytes:
     return item.grant_id
 
 
-def _finish(items: Sequence[_Item], outcome: Outcome) -> None:
+def _resolve(items: Sequence[_Item], outcome: Outcome) -> None:
     for item in items:
         if not item.done.done():
             item.done.set_result(outcome)
 
 
-def _lines(items: Sequence[_Item]) -> tuple[ReceiptLine | Line, ...]:
-    """Make one line for each grant, in order. The items are sorted by grant."""
+def _build_lines(items: Sequence[_Item]) -> tuple[ReceiptLine | Line, ...]:
+    """Build one line per grant from items that are sorted by grant."""
     lines = []
-    for _, found in itertools.groupby(items, key=_grant_of):
-        part = list(found)
+    for _, group in itertools.groupby(items, key=_grant_of):
+        part = list(group)
         root = items_root([item.data for item in part])
         rows = sum(item.rows for item in part)
         size_bytes = sum(item.size_bytes for item in part)
-        lines.append(_line(part[0], root, len(part), rows, size_bytes))
+        lines.append(_build_line(part[0], root, len(part), rows, size_bytes))
     return tuple(lines)
 
 
-def _line(item: _Item, root: bytes, count: int, rows: int, size_bytes: int) -> ReceiptLine | Line:
-    """Make the line for items of one grant, of which `item` is any."""
-    right = item.right
-    if right is None:
+def _build_line(
+    item: _Item, root: bytes, count: int, rows: int, size_bytes: int
+) -> ReceiptLine | Line:
+    """Build the line for a grant's items, given any one of them."""
+    terms = item.terms
+    if terms is None:
         return Line(item.grant_id, count, root)
-    terms = (right.version, right.purpose, right.legal_basis)
-    return ReceiptLine(item.grant_id, *terms, count, rows, size_bytes, root, right.subjects_epoch)
+    fields = (terms.version, terms.purpose, terms.legal_basis)
+    return ReceiptLine(item.grant_id, *fields, count, rows, size_bytes, root, terms.subjects_epoch)

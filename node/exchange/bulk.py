@@ -1,16 +1,18 @@
-"""Receipts and acknowledgements of exchanges that took place elsewhere, taken as streams.
+"""Bulk import of receipts and acknowledgements for exchanges that took place outside the nodes.
 
-A department that keeps its existing exchange system sends its exchanges as a stream of entries with
-ready-made commitments. The entries become items in batches, and each batch becomes a record. The
-stream is read no faster than its records are certified.
+A department that keeps its existing exchange system streams its exchanges as entries with
+precomputed commitments. The entries are batched, and each batch becomes a record. The stream is
+read no faster than its records are certified (backpressure).
 
-Streams can be repeated. A journal lists the exchanges on the ledger by id, and has each batch
-before it is submitted. After a crash or a lost connection the client sends its stream again, from
-the beginning or from anywhere. Each node first looks on the ledger for what the department's other
-nodes have put there. Batches that a node has signed may still arrive while they are valid. So the
-client waits two minutes before it sends the stream to another node. Known exchanges are counted and
-not written twice. An exchange with other content than before is refused. A refused batch is tried
-again in parts, so that one bad entry delays no other.
+Imports are idempotent. A journal lists the imported exchanges by id, and stores each batch before
+it is submitted. After a crash or a lost connection the client resends its stream, from the
+beginning or from any position. Duplicates are counted and not written twice; a known exchange with
+different content is refused. A rejected batch is retried in parts, so that one bad entry delays no
+other.
+
+Before an import, a node scans the ledger for imports by the department's other nodes. A signed
+batch can still reach the ledger until it expires, so a client must wait two minutes before it
+resends a stream to a different node.
 """
 
 import asyncio
@@ -24,7 +26,7 @@ from operator import attrgetter
 
 import msgspec
 
-from contracts.catalogue import dataset
+from contracts.catalogue import get_dataset
 from contracts.exchanges import (
     LINES_MAX,
     TOTAL_MAX,
@@ -36,21 +38,21 @@ from contracts.exchanges import (
     Receipts,
     parse_item,
 )
-from contracts.grants import Grant, grant
+from contracts.grants import Grant, get_grant
 from contracts.refusals import Explanation
 from contracts.state import receipts_list
 from ledger import store_keys
-from ledger.attachments import attached_fault, parse_items
+from ledger.attachments import attachment_error, parse_items
 from ledger.blocks import parse_any_leaf
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.records import Record, RecordLeaf, parse_record, record_of_leaf
-from ledger.store_keys import find_header, find_record, place_of
+from ledger.store_keys import find_header, find_record, hash_key
 from ledger.tree import leaf_hash, leaf_hashes, root_of
 from ledger.types import LeafIndex
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
-from node.exchange.batcher import ACTOR, TRIES_MAX, refusals
-from node.exchange.bulk_journal import Journal
+from node.exchange.batcher import ACTOR, ATTEMPTS_MAX, predict_rejections
+from node.exchange.bulk_journal import BulkJournal
 from node.exchange.subject_tags import TagKeys
 from node.peers.rpc import RpcError
 from node.replica import ports
@@ -59,103 +61,111 @@ from node.system.threads import in_thread
 
 CODES: dict[str, Explanation] = {
     "malformed-entry": Explanation(
-        "An entry of the bulk stream does not have the required form.",
-        "Correct the entry at this place; send the stream again.",
+        "An entry of the bulk stream does not have the required format.",
+        "Correct the entry at this position and resend the stream.",
     ),
-    "other-content": Explanation(
-        "A bulk stream names an exchange that is on the ledger with another content.",
-        "Find out which is right; a receipt is not changed, it can be voided.",
+    "content-mismatch": Explanation(
+        "A bulk stream contains an exchange that is already on the ledger with different content.",
+        "Find out which content is correct. A receipt cannot be changed, but it can be voided.",
     ),
     "outside-scope": Explanation(
-        "The token of a bulk stream is limited to other datasets than the grant's.",
-        "Ask for a token that names this dataset; send the stream again.",
+        "The token of the bulk stream is restricted to datasets other than the grant's.",
+        "Request a token that includes this dataset and resend the stream.",
     ),
     "no-receipt": Explanation(
-        "A bulk acknowledgement of an exchange that its provider has not receipted.",
-        "Wait for the provider's receipts; send the stream again.",
+        "A bulk stream acknowledges an exchange for which the provider has recorded no receipt.",
+        "Wait for the provider's receipts and resend the stream.",
     ),
 }
-"""Reasons to refuse an entry before a contract judges it."""
+"""Reasons for refusing an entry before a contract validates it."""
 
-BATCH_ITEMS = 8_000
-"""Limit of the items in one record of a stream. A block itself costs as much as some thousand
-items."""
+BATCH_ITEMS_MAX = 8_000
+"""Maximum number of items per record. A block's fixed cost equals that of a few thousand items."""
 
-FLYING_MAX = 2
-"""Limit of a stream's batches that are under way while the next one gathers."""
+IN_FLIGHT_MAX = 2
+"""Maximum number of a stream's batches that are in flight while the next one is being filled."""
 
-REFUSED_SHOWN_MAX = 1_000
-"""Limit of the refused entries that an answer names. The others are counted."""
+REFUSALS_LISTED_MAX = 1_000
+"""Maximum number of refused entries that a response lists. The rest are only counted."""
 
-TURN_S = 5.0
-"""Seconds for which a stream is read while others wait, however slowly it arrives."""
+TIME_SLICE_S = 5.0
+"""How long one stream is read before waiting streams get their turn, however slow it is."""
 
-STEP_LEAVES = 50_000
-"""Leaves of the ledger in which a node looks for exchanges before it notes how far it came."""
+SCAN_STEP_LEAVES = 50_000
+"""Number of ledger leaves to scan before the scan position is saved."""
 
-PAUSE_S = 0.1
-"""Seconds until a node that found no leader asks again."""
+RETRY_S = 0.1
+"""Delay before the read barrier is retried when there is no leader."""
 
 TIMEOUT_S = 30.0
-"""Limit of the seconds until a leader answers, and until one batch is certified."""
+"""Timeout for the read barrier, and for the certification of one batch."""
 
 VALID_MS = 60_000
-"""Validity of a stream's records, in milliseconds. It is longer than TIMEOUT_S, and it ends before
-a client may send its stream to another node."""
+"""Validity period of bulk records.
+
+It is longer than `TIMEOUT_S`, and expires before a client may resend its stream to another node.
+"""
 
 
 class StreamEntry(msgspec.Struct, frozen=True, gc=False):
-    """One exchange of a stream. place: its number in the stream, from 1. data: the item's bytes."""
+    """One exchange in a stream.
 
-    place: int
+    Attributes:
+        position: Position in the stream, starting at 1.
+        data: The encoded item.
+    """
+
+    position: int
     grant_id: bytes
     item: Receipt | Acknowledgement
     data: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class RefusedInStream:
-    """An entry that is not on the ledger, with the reason."""
+class RefusedStreamEntry:
+    """A stream entry that was not recorded, with the reason."""
 
-    place: int
+    position: int
     code: str
     detail: str
 
 
 @dataclass(slots=True)
-class Outcome:
-    """The outcome of a stream.
+class ImportResult:
+    """Entry counts of a stream import.
 
-    known: entries that were on the ledger before, or repeat an earlier entry of the stream.
-    repeats: how often each entry that is under way was repeated, by its place.
+    Attributes:
+        known: Entries that were already on the ledger, or duplicate an earlier entry.
+        listed_refusals: The first `REFUSALS_LISTED_MAX` refused entries.
+        duplicates: Number of duplicates of each entry that is still pending, by position.
     """
 
     received: int = 0
     accepted: int = 0
     known: int = 0
     refused: int = 0
-    shown: list[RefusedInStream] = field(default_factory=list)
-    repeats: Counter[int] = field(default_factory=Counter)
+    listed_refusals: list[RefusedStreamEntry] = field(default_factory=list)
+    duplicates: Counter[int] = field(default_factory=Counter)
 
     def accept(self, entries: Sequence[StreamEntry]) -> None:
-        """Count entries that the ledger has taken."""
+        """Count entries that the ledger has accepted."""
         self.accepted += len(entries)
-        if self.repeats:
-            self.known += sum(self.repeats.pop(each.place, 0) for each in entries)
+        if self.duplicates:
+            self.known += sum(self.duplicates.pop(entry.position, 0) for entry in entries)
 
-    def refuse(self, place: int, code: str, detail: str) -> None:
-        """Count a refused entry with its repeats and, up to a limit, name it."""
-        self.refused += 1 + self.repeats.pop(place, 0)
-        if len(self.shown) < REFUSED_SHOWN_MAX:
-            self.shown.append(RefusedInStream(place, code, detail))
+    def refuse(self, position: int, code: str, detail: str) -> None:
+        """Count a refused entry and its duplicates, and list it if the list is not full."""
+        self.refused += 1 + self.duplicates.pop(position, 0)
+        if len(self.listed_refusals) < REFUSALS_LISTED_MAX:
+            self.listed_refusals.append(RefusedStreamEntry(position, code, detail))
 
 
-class Interrupted(Exception):
-    """The outcome of a batch was not known in time. The stream may be sent again."""
+class ImportInterrupted(Exception):
+    """The outcome of a batch was not known in time. The client may resend the stream."""
 
 
 class _Batch:
-    """Entries for one record, by exchange id, and their grants."""
+    """The entries for one record by exchange id, and the ids of their grants."""
 
     __slots__ = ("entries", "grants")
 
@@ -164,8 +174,8 @@ class _Batch:
         self.grants: set[bytes] = set()
 
     def add(self, entry: StreamEntry) -> bool:
-        """Add an exchange that is not in the batch yet. Returns False if there is no room."""
-        if len(self.entries) >= BATCH_ITEMS:
+        """Add an exchange that is not in the batch yet. Return False if the batch is full."""
+        if len(self.entries) >= BATCH_ITEMS_MAX:
             return False
         if entry.grant_id not in self.grants:
             if len(self.grants) >= LINES_MAX:
@@ -175,24 +185,30 @@ class _Batch:
         return True
 
 
-class _Parts:
-    """The parts of a stream. coming: the next one, None at the end. It may arrive after the
-    turn."""
+class _StreamReader:
+    """Reads a stream one part ahead, so that a pending read can outlast a time slice.
 
-    def __init__(self, entries: AsyncIterator[list[StreamEntry | RefusedInStream]]) -> None:
+    Attributes:
+        next_part: Future for the next list of entries, or for None at the end of the stream.
+    """
+
+    def __init__(self, entries: AsyncIterator[list[StreamEntry | RefusedStreamEntry]]) -> None:
         self._entries = entries
-        self.go_on()
+        self.advance()
 
-    def go_on(self) -> None:
-        """Ask for the next part."""
-        self.coming = asyncio.ensure_future(anext(self._entries, None))
+    def advance(self) -> None:
+        """Start reading the next part."""
+        self.next_part = asyncio.ensure_future(anext(self._entries, None))
 
 
-class Bulk:
-    """The streams of one side, taken in turns, at most one for each app.
+class BulkImporter:
+    """Imports streams of either receipts or acknowledgements.
 
-    `_flying`: batches under way, oldest first. Their exchanges are not in the journal yet.
-    `_noted`: records since the last look at the ledger whose exchanges are in it.
+    Streams take turns in time slices, and each application may have one stream at a time.
+
+    Attributes:
+        _in_flight: Submitted batches, oldest first. Their exchanges are not in the journal yet.
+        _journaled: Ids of the records that were journaled since the last ledger scan.
     """
 
     def __init__(
@@ -200,12 +216,16 @@ class Bulk:
         *,
         node: Node,
         author: RecordSigner,
-        journal: Journal,
+        journal: BulkJournal,
         side: str,
         tag_keys: TagKeys | None = None,
     ) -> None:
-        """Make the queue of a side: "r" for a provider's receipts, "a" for a consumer's
-        acknowledgements. tag_keys: the provider's."""
+        """Create the importer for one side of exchanges.
+
+        Args:
+            side: "r" for a provider's receipts, "a" for a consumer's acknowledgements.
+            tag_keys: The provider's subject tag keys.
+        """
         assert side in ("r", "a")
         self._node = node
         self._author = author
@@ -215,386 +235,425 @@ class Bulk:
         self._kind = "exchange.receipts" if side == "r" else "exchange.acknowledgements"
         self._lock = asyncio.Lock()
         self._actors: set[str] = set()
-        self._flying: dict[asyncio.Task[None], _Batch] = {}
-        self._noted: set[bytes] = set()
+        self._in_flight: dict[asyncio.Task[None], _Batch] = {}
+        self._journaled: set[bytes] = set()
 
     def is_busy(self, actor: str) -> bool:
-        """Return True if a stream of this app is under way."""
+        """Return True if this application already has a stream in progress."""
         return actor in self._actors
 
-    async def take(
-        self, entries: AsyncIterator[list[StreamEntry | RefusedInStream]], *, actor: str
-    ) -> Outcome:
-        """Put the entries of an app's stream on the ledger. Raises Interrupted."""
-        assert not self.is_busy(actor), "an app has one stream at a time"
-        outcome = Outcome()
-        parts = _Parts(entries)
+    async def import_stream(
+        self, entries: AsyncIterator[list[StreamEntry | RefusedStreamEntry]], *, actor: str
+    ) -> ImportResult:
+        """Record the entries of an application's stream on the ledger.
+
+        Raises:
+            ImportInterrupted: The outcome of a batch was not known in time.
+        """
+        assert not self.is_busy(actor), "an application has one stream at a time"
+        outcome = ImportResult()
+        reader = _StreamReader(entries)
         self._actors.add(actor)
         try:
-            while await parts.coming is not None:
+            while await reader.next_part is not None:
                 async with self._lock:
-                    await self._turn(parts, outcome, actor)
+                    await self._run_time_slice(reader, outcome, actor)
         finally:
             self._actors.discard(actor)
-            parts.coming.cancel()
-            await asyncio.gather(parts.coming, return_exceptions=True)
+            reader.next_part.cancel()
+            await asyncio.gather(reader.next_part, return_exceptions=True)
         return outcome
 
-    async def _turn(self, parts: _Parts, outcome: Outcome, actor: str) -> None:
-        """Put the entries that arrive within TURN_S on the ledger. Raises Interrupted."""
+    async def _run_time_slice(
+        self, reader: _StreamReader, outcome: ImportResult, actor: str
+    ) -> None:
+        """Record the entries that arrive within `TIME_SLICE_S`."""
         await asyncio.to_thread(self._journal.load)
         await self._journal.ready()
-        await self._catch_up()
+        await self._sync_journal()
         await self._recover()
         now_s = asyncio.get_running_loop().time
-        end_s = now_s() + TURN_S
+        end_s = now_s() + TIME_SLICE_S
         batch = _Batch()
         try:
-            while parts.coming.done() and (part := parts.coming.result()) is not None:
+            while reader.next_part.done() and (part := reader.next_part.result()) is not None:
                 outcome.received += len(part)
-                left = await self._sort_in(part, batch, outcome)
-                while left:
-                    await self._send(batch, outcome, actor)
+                remaining = await self._fill_batch(part, batch, outcome)
+                while remaining:
+                    await self._start_batch(batch, outcome, actor)
                     batch = _Batch()
-                    left = await self._sort_in(left, batch, outcome)
-                parts.go_on()
+                    remaining = await self._fill_batch(remaining, batch, outcome)
+                reader.advance()
                 if now_s() >= end_s:
                     break
-                await asyncio.wait([parts.coming], timeout=end_s - now_s())
-            await self._send(batch, outcome, actor)
-            await self._landed(flying_max=0)
+                await asyncio.wait([reader.next_part], timeout=end_s - now_s())
+            await self._start_batch(batch, outcome, actor)
+            await self._wait_for_batches(in_flight_max=0)
         finally:
-            await asyncio.gather(*self._flying, return_exceptions=True)
-            self._flying.clear()
+            await asyncio.gather(*self._in_flight, return_exceptions=True)
+            self._in_flight.clear()
 
-    async def _sort_in(
-        self, part: Sequence[StreamEntry | RefusedInStream], batch: _Batch, outcome: Outcome
-    ) -> Sequence[StreamEntry | RefusedInStream]:
-        """Add entries to the batch, unless their exchanges are known. Refuses other content for
-        those.
+    async def _fill_batch(
+        self, part: Sequence[StreamEntry | RefusedStreamEntry], batch: _Batch, outcome: ImportResult
+    ) -> Sequence[StreamEntry | RefusedStreamEntry]:
+        """Add new entries to the batch, count duplicates, and refuse conflicting content.
 
-        Returns the entries that are left when the batch is full.
+        Returns:
+            The entries that remain once the batch is full.
         """
-        exchange_ids = [each.item.exchange_id for each in part if isinstance(each, StreamEntry)]
-        if not all(each.entries.keys().isdisjoint(exchange_ids) for each in self._flying.values()):
-            await self._landed(flying_max=0)
+        exchange_ids = [other.item.exchange_id for other in part if isinstance(other, StreamEntry)]
+        if not all(
+            other.entries.keys().isdisjoint(exchange_ids) for other in self._in_flight.values()
+        ):
+            await self._wait_for_batches(in_flight_max=0)
         await self._journal.ready()
-        known = self._journal.known(self._side, exchange_ids)
-        for at, entry in enumerate(part):
-            if isinstance(entry, RefusedInStream):
-                outcome.refuse(entry.place, entry.code, entry.detail)
+        recorded = self._journal.find_recorded(self._side, exchange_ids)
+        for index, entry in enumerate(part):
+            if isinstance(entry, RefusedStreamEntry):
+                outcome.refuse(entry.position, entry.code, entry.detail)
                 continue
             exchange_id = entry.item.exchange_id
-            waiting = batch.entries.get(exchange_id)
-            if waiting is not None:
-                same = waiting.data == entry.data and waiting.grant_id == entry.grant_id
-            elif exchange_id in known:
-                same = known[exchange_id] == leaf_hash(entry.data)
+            batched = batch.entries.get(exchange_id)
+            if batched is not None:
+                is_same = batched.data == entry.data and batched.grant_id == entry.grant_id
+            elif exchange_id in recorded:
+                is_same = recorded[exchange_id] == leaf_hash(entry.data)
             elif batch.add(entry):
                 continue
             else:
-                return part[at:]
-            if same and waiting is not None:
-                outcome.repeats[waiting.place] += 1
-            elif same:
+                return part[index:]
+            if is_same and batched is not None:
+                outcome.duplicates[batched.position] += 1
+            elif is_same:
                 outcome.known += 1
             else:
-                detail = "the exchange is known with another one"
-                outcome.refuse(entry.place, "other-content", detail)
+                detail = "the exchange is already known with different content"
+                outcome.refuse(entry.position, "content-mismatch", detail)
         return ()
 
-    async def _send(self, batch: _Batch, outcome: Outcome, actor: str) -> None:
-        """Submit a batch as soon as there is room for it. Raises Interrupted."""
-        await self._landed(flying_max=FLYING_MAX - 1)
+    async def _start_batch(self, batch: _Batch, outcome: ImportResult, actor: str) -> None:
+        """Start submitting a batch once fewer than `IN_FLIGHT_MAX` are in flight."""
+        await self._wait_for_batches(in_flight_max=IN_FLIGHT_MAX - 1)
         entries = sorted(batch.entries.values(), key=attrgetter("grant_id"))
-        self._flying[asyncio.create_task(self._put(entries, outcome, actor))] = batch
+        self._in_flight[asyncio.create_task(self._submit_entries(entries, outcome, actor))] = batch
 
-    async def _landed(self, *, flying_max: int) -> None:
-        """Wait until at most `flying_max` batches are under way. Raises Interrupted."""
-        while len(self._flying) > flying_max:
-            oldest = next(iter(self._flying))
+    async def _wait_for_batches(self, *, in_flight_max: int) -> None:
+        """Wait until at most `in_flight_max` batches are in flight."""
+        while len(self._in_flight) > in_flight_max:
+            oldest = next(iter(self._in_flight))
             await oldest
-            del self._flying[oldest]
+            del self._in_flight[oldest]
 
-    async def _put(
+    async def _submit_entries(
         self,
         entries: Sequence[StreamEntry],
-        outcome: Outcome,
+        outcome: ImportResult,
         actor: str,
-        tries: int = TRIES_MAX,
+        attempts: int = ATTEMPTS_MAX,
     ) -> None:
-        """Put entries, sorted by grant, into one record.
+        """Submit entries, sorted by grant, as one record.
 
-        If that is refused, each grant's entries are tried alone, and then those that still fit.
+        After a rejection, each grant's entries are retried separately, and then only those that are
+        within the grant's limits.
         """
         if not entries:
             return
-        await self._record_keys({each.grant_id for each in entries})
-        items = tuple([each.data for each in entries])
+        await self._ensure_tag_keys({entry.grant_id for entry in entries})
+        items = tuple([entry.data for entry in entries])
         leaves = leaf_hashes(items)
-        body = self._body(entries, leaves)
-        if isinstance(body, RefusedInStream):
+        body = self._build_body(entries, leaves)
+        if isinstance(body, RefusedStreamEntry):
             rejected = ports.Rejected(body.code, body.detail)
         else:
             root = body.lines[0].items_root if len(body.lines) == 1 else root_of(leaves)
             draft = UnsignedRecord(self._kind, body, actor, items=items, items_root=root)
-            answer = await self._submit(
+            response = await self._submit(
                 self._author.build(draft),
-                {each.item.exchange_id: leaf for each, leaf in zip(entries, leaves, strict=True)},
+                {entry.item.exchange_id: leaf for entry, leaf in zip(entries, leaves, strict=True)},
             )
-            if isinstance(answer, ports.Accepted):
+            if isinstance(response, ports.Accepted):
                 outcome.accept(entries)
                 return
-            rejected = answer
-        parts = _by_grant(entries)
+            rejected = response
+        parts = _group_by_grant(entries)
         if len(parts) > 1:
             for part in parts.values():
-                await self._put(part, outcome, actor, tries)
+                await self._submit_entries(part, outcome, actor, attempts)
             return
-        left = []
-        found = self._refusals(entries) if tries > 1 else [rejected] * len(entries)
-        for entry, refusal in zip(entries, found, strict=True):
+        remaining = []
+        rejections = (
+            self._predict_rejections(entries) if attempts > 1 else [rejected] * len(entries)
+        )
+        for entry, refusal in zip(entries, rejections, strict=True):
             if refusal is None:
-                left.append(entry)
+                remaining.append(entry)
             else:
-                outcome.refuse(entry.place, refusal.code, refusal.detail)
-        await self._put(left, outcome, actor, tries - 1)
+                outcome.refuse(entry.position, refusal.code, refusal.detail)
+        await self._submit_entries(remaining, outcome, actor, attempts - 1)
 
-    async def _record_keys(self, grant_ids: Set[bytes]) -> None:
-        """Record a key for the subject tags of each grant that needs one and has none.
+    async def _ensure_tag_keys(self, grant_ids: Set[bytes]) -> None:
+        """Record a subject tag key for each grant that needs one and has none.
 
-        If that fails, the contract refuses the grant's receipts by name.
+        Failures are ignored: the contract then rejects that grant's receipts with a specific code.
         """
         view = self._node.executed_view()
         for grant_id in sorted(grant_ids) if self._tag_keys is not None else ():
-            known = grant(view, grant_id)
-            if known is None or known.subjects_epoch:
+            grant_state = get_grant(view, grant_id)
+            if grant_state is None or grant_state.subjects_epoch:
                 continue
-            offered = dataset(view, known.request.provider, known.request.dataset)
-            is_own = known.request.provider == self._author.department
-            if is_own and offered is not None and offered.needs_tags:
+            dataset_state = get_dataset(
+                view, grant_state.request.provider, grant_state.request.dataset
+            )
+            is_own = grant_state.request.provider == self._author.department
+            if is_own and dataset_state is not None and dataset_state.needs_tags:
                 assert self._tag_keys is not None
                 with contextlib.suppress(RpcError):
-                    await self._tag_keys.of(known)
+                    await self._tag_keys.get_or_create(grant_state)
 
-    def _refusals(self, entries: Sequence[StreamEntry]) -> Sequence[ports.Rejected | None]:
-        """Return why the next block would refuse entries of one grant (`items.refusals`)."""
+    def _predict_rejections(
+        self, entries: Sequence[StreamEntry]
+    ) -> Sequence[ports.Rejected | None]:
+        """Predict which entries of one grant the next block would reject."""
         grant_id = entries[0].grant_id
-        known = grant(self._node.executed_view(), grant_id)
-        if known is None:
+        grant_state = get_grant(self._node.executed_view(), grant_id)
+        if grant_state is None:
             return [ports.Rejected("unknown-grant", grant_id.hex())] * len(entries)
 
         def line(count: int, rows: int, size_bytes: int) -> ReceiptLine | Line:
             if self._side == "r":
-                return _line(known, bytes(32), count, rows, size_bytes)
+                return _build_receipt_line(grant_state, bytes(32), count, rows, size_bytes)
             return Line(grant_id, count, bytes(32))
 
-        amounts = [_amounts(each) for each in entries]
-        return refusals(self._node, self._author.department, self._kind, amounts, line)
+        amounts = [_amounts(entry) for entry in entries]
+        return predict_rejections(self._node, self._author.department, self._kind, amounts, line)
 
     async def _submit(
         self, record: Record, leaves: dict[bytes, bytes]
     ) -> ports.Accepted | ports.Rejected:
-        """Write a record to the journal and submit it. Raises Interrupted.
+        """Write a record to the journal, then submit it.
 
-        leaves: the leaf hashes of its items by exchange id.
+        Args:
+            leaves: Leaf hashes of the record's items, by exchange id.
+
+        Raises:
+            ImportInterrupted: The outcome is unknown, or the ledger is busy.
         """
         raw = record.to_bytes()
         await asyncio.to_thread(self._journal.begin, self._side, record.record_id, raw)
-        [answer] = await self._node.submit_all([record], wait="certified", timeout_s=TIMEOUT_S)
-        if isinstance(answer, OutcomeUnknown) or (
-            isinstance(answer, ports.Rejected) and answer.code == "busy"
+        [response] = await self._node.submit_all([record], wait="certified", timeout_s=TIMEOUT_S)
+        if isinstance(response, OutcomeUnknown) or (
+            isinstance(response, ports.Rejected) and response.code == "busy"
         ):
-            raise Interrupted("a batch was not certified in time; send the stream again")
-        await self._end(record.record_id, leaves if isinstance(answer, ports.Accepted) else {})
-        return answer
+            raise ImportInterrupted("a batch was not certified in time; resend the stream")
+        await self._journal_outcome(
+            record.record_id, leaves if isinstance(response, ports.Accepted) else {}
+        )
+        return response
 
-    async def _end(self, record_id: bytes, leaves: dict[bytes, bytes]) -> None:
+    async def _journal_outcome(self, record_id: bytes, leaves: dict[bytes, bytes]) -> None:
         await asyncio.to_thread(self._journal.end(self._side, record_id, leaves))
-        self._noted.add(record_id)
+        self._journaled.add(record_id)
 
     def _is_certified(self, record_id: bytes) -> bool:
-        place = find_record(self._node.store.get, record_id)
-        return place is not None and place.height <= self._node.events.certified_height
+        location = find_record(self._node.store.get, record_id)
+        return location is not None and location.height <= self._node.events.certified_height
 
-    async def _catch_up(self) -> None:
-        """Note the exchanges that the department's other nodes have put on the ledger in bulk.
+    async def _sync_journal(self) -> None:
+        """Add the exchanges that the department's other nodes have imported to the journal.
 
-        With a new journal, this reads the whole ledger, and rests half of the time. Raises
-        Interrupted.
+        With a new journal this scans the whole ledger, sleeping half of the time to limit the load.
+
+        Raises:
+            ImportInterrupted: The read barrier timed out.
         """
         events = self._node.events
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 while (height := await self._node.read_barrier(timeout_s=TIMEOUT_S)) is None:
-                    await asyncio.sleep(PAUSE_S)
-                async with contextlib.aclosing(events.heights(height - 1, certified=True)) as news:
-                    await anext(news, None)
+                    await asyncio.sleep(RETRY_S)
+                async with contextlib.aclosing(
+                    events.heights(height - 1, certified=True)
+                ) as heights:
+                    await anext(heights, None)
         except TimeoutError:
-            raise Interrupted("the voters did not answer in time; send the stream again") from None
+            raise ImportInterrupted(
+                "the voters did not respond in time; resend the stream"
+            ) from None
         last = find_header(self._node.store.get, min(height, events.certified_height))
         start, stop = self._journal.next_leaf(self._side), 0 if last is None else last + 1
         while start < stop:
-            began_s = time.monotonic()
-            step = min(start + STEP_LEAVES, stop)
-            start, record_id, leaves = await in_thread(self._look, start, step)
+            start_s = time.monotonic()
+            step = min(start + SCAN_STEP_LEAVES, stop)
+            start, record_id, leaves = await in_thread(self._find_unjournaled, start, step)
             if leaves:
-                await self._end(record_id, leaves)
-            await asyncio.to_thread(self._journal.go_on_at, self._side, start)
-            await asyncio.sleep(time.monotonic() - began_s)
-        self._noted.clear()
+                await self._journal_outcome(record_id, leaves)
+            await asyncio.to_thread(self._journal.set_next_leaf, self._side, start)
+            await asyncio.sleep(time.monotonic() - start_s)
+        self._journaled.clear()
 
-    def _look(self, start: int, stop: int) -> tuple[int, bytes, dict[bytes, bytes]]:
-        """Find the department's next bulk record that is not noted yet, from leaf `start` on.
-        Blocks.
+    def _find_unjournaled(self, start: int, stop: int) -> tuple[int, bytes, dict[bytes, bytes]]:
+        """Find the department's next bulk record that is not in the journal. Blocking.
 
-        Returns the leaf at which to go on, the record's id, and the leaf hashes of its items by
-        exchange id. There are none if no such record is before leaf `stop`.
+        Returns:
+            The leaf index at which to continue, the record's id, and the leaf hashes of its items
+            by exchange id. Id and hashes are empty if there is no such record from `start` to
+            `stop`.
         """
         store = self._node.store
-        own = encode(self._kind) + encode(self._author.department)
-        carried = own + encode(ACTOR)  # by the nodes themselves: no need to parse it
-        for key, leaf in store.scan(*(store_keys.leaf_key(LeafIndex(at)) for at in (start, stop))):
-            parsed = parse_any_leaf(leaf) if own in leaf and carried not in leaf else None
+        own_marker = encode(self._kind) + encode(self._author.department)
+        gateway_marker = own_marker + encode(ACTOR)  # gateway records need no parsing
+        for key, leaf in store.scan(
+            *(store_keys.leaf_key(LeafIndex(leaf_index)) for leaf_index in (start, stop))
+        ):
+            parsed = (
+                parse_any_leaf(leaf) if own_marker in leaf and gateway_marker not in leaf else None
+            )
             if not isinstance(parsed, RecordLeaf):
                 continue
             record = record_of_leaf(parsed, leaf)
             header = record.header
             is_own = (header.kind, header.department) == (self._kind, self._author.department)
-            if is_own and record.record_id not in self._noted:
-                at = LeafIndex(store_keys.read_number(key[1:]))
-                attached = store.get(store_keys.attached_key(at))
+            if is_own and record.record_id not in self._journaled:
+                leaf_index = LeafIndex(store_keys.read_number(key[1:]))
+                attached = store.get(store_keys.attached_key(leaf_index))
                 if attached is not None:
-                    return at + 1, record.record_id, _leaves_of(attached)
+                    return leaf_index + 1, record.record_id, _leaf_hashes_by_exchange(attached)
         return stop, b"", {}
 
     async def _recover(self) -> None:
-        """Submit again the records whose outcome was unknown when the last stream ended.
+        """Resubmit the records whose outcome was unknown when the last stream ended.
 
-        Drops a record if another node has put exchanges of it on the ledger since.
+        A record is dropped if another node has meanwhile recorded any of its exchanges.
         """
         for record_id, raw in self._journal.pending(self._side).items():
-            record = _whole(record_id, raw)
+            record = _parse_if_intact(record_id, raw)
             if record is None or record.attached is None:
-                await self._end(record_id, {})
+                await self._journal_outcome(record_id, {})
                 continue
-            leaves = _leaves_of(record.attached)
+            leaves = _leaf_hashes_by_exchange(record.attached)
             if self._is_certified(record_id):
-                await self._end(record_id, leaves)
-            elif self._journal.known(self._side, list(leaves)):
-                await self._end(record_id, {})
+                await self._journal_outcome(record_id, leaves)
+            elif self._journal.find_recorded(self._side, list(leaves)):
+                await self._journal_outcome(record_id, {})
             else:
                 await self._submit(record, leaves)
 
-    def _body(
+    def _build_body(
         self, entries: Sequence[StreamEntry], leaves: Sequence[bytes]
-    ) -> Receipts | Acknowledgements | RefusedInStream:
-        """Make the record's body from entries that are sorted by grant.
+    ) -> Receipts | Acknowledgements | RefusedStreamEntry:
+        """Build a record body from entries that are sorted by grant.
 
-        It has one line for each grant, under the version in force.
+        The body has one line per grant, under the grant's current version.
         """
         view = self._node.view()
         lines: list[ReceiptLine] = []
         acknowledged: list[Line] = []
         start = 0
-        for grant_id, part in _by_grant(entries).items():
-            known = grant(view, grant_id)
-            if known is None:
-                return RefusedInStream(part[0].place, "unknown-grant", grant_id.hex())
+        for grant_id, part in _group_by_grant(entries).items():
+            grant_state = get_grant(view, grant_id)
+            if grant_state is None:
+                return RefusedStreamEntry(part[0].position, "unknown-grant", grant_id.hex())
             root = root_of(leaves[start : start + len(part)])
             start += len(part)
             acknowledged.append(Line(grant_id, len(part), root))
             if self._side == "r":
                 rows, size_bytes = (sum(map(attrgetter(name), part)) for name in _AMOUNTS)
-                if max(rows, size_bytes) > TOTAL_MAX:  # no record can hold such a sum
-                    return RefusedInStream(part[0].place, "invalid-lines", "too many rows or bytes")
-                lines.append(_line(known, root, len(part), rows, size_bytes))
+                if max(rows, size_bytes) > TOTAL_MAX:  # too large to encode
+                    return RefusedStreamEntry(
+                        part[0].position, "invalid-lines", "too many rows or bytes"
+                    )
+                lines.append(_build_receipt_line(grant_state, root, len(part), rows, size_bytes))
         if self._side == "r":
             return Receipts(tuple(lines))
         return Acknowledgements(tuple(acknowledged))
 
-    def receipt_record(self, grant_id: bytes, exchange_id: bytes) -> bytes | None:
-        """Return the record of an exchange's receipt under a grant, or None if there is none.
-        Blocks.
+    def find_receipt_record(self, grant_id: bytes, exchange_id: bytes) -> bytes | None:
+        """Return the id of the record with an exchange's receipt, or None. Blocking.
 
-        Reads each line of the grant's list only once after its block is certified.
+        The grant's receipt lines are indexed on demand, so each certified line is read only once.
         """
-        found = self._journal.receipt_record(grant_id, exchange_id)
-        if found is not None:
-            return found
-        list_place = place_of(receipts_list(grant_id))
-        number = self._journal.indexed(grant_id)
+        record_id = self._journal.get_receipt_record(grant_id, exchange_id)
+        if record_id is not None:
+            return record_id
+        list_id = hash_key(receipts_list(grant_id))
+        number = self._journal.indexed_line_count(grant_id)
         store, certified_height = self._node.store, self._node.events.certified_height
         while True:
-            line = store.get(store_keys.list_item_key(list_place, number=number))
+            line = store.get(store_keys.list_item_key(list_id, number=number))
             if line is None:
-                return self._journal.receipt_record(grant_id, exchange_id)
-            place = find_record(store.get, line[:32])
-            assert place is not None, "a receipt of a list is on the ledger"
-            attached = store.get(store_keys.attached_key(place.leaf_index))
+                return self._journal.get_receipt_record(grant_id, exchange_id)
+            location = find_record(store.get, line[:32])
+            assert location is not None, "a listed receipt is on the ledger"
+            attached = store.get(store_keys.attached_key(location.leaf_index))
             items = [] if attached is None else parse_items(attached)
             number += 1
-            exchange_ids = _exchanges_of(items)
-            if place.height <= certified_height:
-                self._journal.index(grant_id, number, dict.fromkeys(exchange_ids, line[:32]))
+            exchange_ids = _parse_exchange_ids(items)
+            if location.height <= certified_height:
+                self._journal.index_receipts(
+                    grant_id, number, dict.fromkeys(exchange_ids, line[:32])
+                )
             elif exchange_id in exchange_ids:
                 return line[:32]
 
 
-def _whole(record_id: bytes, raw: bytes) -> Record | None:
-    """Parse a record of the journal. Returns None if it is torn."""
+def _parse_if_intact(record_id: bytes, raw: bytes) -> Record | None:
+    """Parse a record from the journal. Return None after a torn write."""
     try:
         record = parse_record(raw)
     except Malformed:
         return None
-    announced, attached = record.header.attached, record.attached
-    if record.record_id != record_id or announced is None or attached is None:
+    declared, attached = record.header.attached, record.attached
+    if record.record_id != record_id or declared is None or attached is None:
         return None
-    return record if attached_fault(announced, attached) is None else None
+    return record if attachment_error(declared, attached) is None else None
 
 
-def _leaves_of(attached: bytes) -> dict[bytes, bytes]:
-    """Return the leaf hashes of a record's items by exchange id. Leaves out what is no item."""
+def _leaf_hashes_by_exchange(attached: bytes) -> dict[bytes, bytes]:
+    """Return the leaf hashes of attached items by exchange id, skipping malformed items."""
     items = parse_items(attached)
-    found = {}
+    hashes = {}
     for data, leaf in zip(items, leaf_hashes(items), strict=True):
         with contextlib.suppress(Malformed):
-            found[_exchange_of(data)] = leaf
-    return found
+            hashes[_parse_exchange_id(data)] = leaf
+    return hashes
 
 
-def _exchange_of(data: bytes) -> bytes:
+def _parse_exchange_id(data: bytes) -> bytes:
     item = parse_item(data)
     return item.exchange_id
 
 
-def _exchanges_of(items: Sequence[bytes]) -> list[bytes]:
+def _parse_exchange_ids(items: Sequence[bytes]) -> list[bytes]:
     """Return the exchange ids of receipts that another member attached.
 
-    No contract reads attachments, so bytes that are no item are left out.
+    No contract validates attachments, so malformed items are skipped.
     """
-    found = []
+    exchange_ids = []
     for data in items:
         with contextlib.suppress(Malformed):
-            found.append(_exchange_of(data))
-    return found
+            exchange_ids.append(_parse_exchange_id(data))
+    return exchange_ids
 
 
 _AMOUNTS = ("item.rows", "item.size_bytes")
-"""The amounts of an entry that is a receipt."""
+"""Attribute paths of the amounts in a receipt entry."""
 
 
 def _amounts(entry: StreamEntry) -> tuple[int, int]:
-    """Return the rows and bytes of an exchange. An acknowledgement has none."""
+    """Return the rows and bytes of an entry; zeros for an acknowledgement."""
     item = entry.item
     return (item.rows, item.size_bytes) if isinstance(item, Receipt) else (0, 0)
 
 
-def _line(known: Grant, root: bytes, count: int, rows: int, size_bytes: int) -> ReceiptLine:
-    terms = (known.version, known.request.purpose, known.request.legal_basis)
-    return ReceiptLine(known.grant_id, *terms, count, rows, size_bytes, root, known.subjects_epoch)
+def _build_receipt_line(
+    grant_state: Grant, root: bytes, count: int, rows: int, size_bytes: int
+) -> ReceiptLine:
+    terms = (grant_state.version, grant_state.request.purpose, grant_state.request.legal_basis)
+    return ReceiptLine(
+        grant_state.grant_id, *terms, count, rows, size_bytes, root, grant_state.subjects_epoch
+    )
 
 
-def _by_grant(entries: Sequence[StreamEntry]) -> dict[bytes, list[StreamEntry]]:
+def _group_by_grant(entries: Sequence[StreamEntry]) -> dict[bytes, list[StreamEntry]]:
     """Group entries that are sorted by grant."""
     return {key: list(part) for key, part in groupby(entries, attrgetter("grant_id"))}

@@ -1,16 +1,21 @@
-"""The exchanges that a department has put on the ledger in bulk, in a LevelDB of its own.
+"""LevelDB journal of the exchanges that a department has imported in bulk.
 
-Each write is synced. Keys: `d` side, exchange id: leaf hash of the item on the ledger, by side "r"
-or "a". `n` side: the ledger's next leaf in which to look for exchanges from the department's other
-nodes. `x` grant id, exchange id: the record of its receipt, once indexed. `g` grant id: number of
-its receipt lines that are indexed. All of it is on the ledger as well.
+Every write is synced, and all of the content can be rebuilt from the ledger. A side is "r" for
+receipts or "a" for acknowledgements.
 
-A record under submission is in a file beside the database, which would write it several times. The
-file is synced before the record is submitted. So a file that a power loss left incomplete belongs
-to a record that was not submitted.
+| key                       | value                                                         |
+|---------------------------|---------------------------------------------------------------|
+| `d` side, exchange id     | leaf hash of the item on the ledger                           |
+| `n` side                  | next leaf to scan for imports by the department's other nodes |
+| `x` grant id, exchange id | id of the record with the receipt, once indexed               |
+| `g` grant id              | number of the grant's receipt lines that are indexed          |
 
-Nearly every exchange of a stream is new, and a look-up in the database would take longer than all
-its other work. So a filter in memory rules most of them out.
+A record that is being submitted is stored in a file beside the database, to avoid LevelDB's write
+amplification. The file is synced before submission, so a file that a power loss left incomplete
+belongs to a record that was never submitted.
+
+Nearly every exchange in a stream is new, and a database lookup would take longer than all other
+work on it. An in-memory Bloom filter therefore avoids most lookups.
 """
 
 import os
@@ -27,193 +32,215 @@ from node.system.files import private_folder, unavailable
 WRITE_BUFFER_BYTES = 8 * 1024 * 1024
 
 OPEN_FILES_MAX = 100
-"""Limit of the open files. Few are read, and each takes memory."""
+"""Maximum number of open database files. Few are read, and each uses memory."""
 
 FILTER_BYTES = 16 * 1024 * 1024
-"""Size of the filter, a power of two. With ten million exchanges, one false positive in 120."""
+"""Size of the Bloom filter, a power of two. Ten million exchanges give 1 false positive in 120."""
 
 FILE_BYTES = 16 * 1024 * 1024
-"""Size of the database's files. Exchange ids are random, so compactions rewrite almost every file,
-and fewer files are cheaper."""
+"""Size of database files.
 
-IF_DAMAGED = (
-    "The ledger and this node's keys are whole: keep them. Stop the node, put a copy of this "
-    "folder in its place, or move it elsewhere, and start the node. Without it, the node finds on "
-    "the ledger what was sent in bulk."
+Exchange ids are random, so compactions rewrite almost every file, and fewer files are cheaper.
+"""
+
+CORRUPTION_REMEDY = (
+    "The ledger and this node's keys are intact: keep them. Stop the node, restore this "
+    "directory from a copy or move it away, and start the node. Without it, the node rebuilds "
+    "the journal from the ledger."
 )
-"""The remedy for a journal that does not open."""
+"""Remedy for a journal that cannot be opened."""
 
-READ_AT_ONCE = 10_000
-"""Keys that are added to the filter together when it is made."""
+LOAD_BATCH_SIZE = 10_000
+"""Number of keys that are added to the Bloom filter at a time while it is loaded."""
 
 
-class Journal:
-    """The journal that the module describes. Call `load` before the first `known`."""
+class BulkJournal:
+    """Deduplicates bulk imports. Call `load` before `find_recorded` or `end`."""
 
     def __init__(self, path: Path, alarms: Alarms | None = None) -> None:
-        """Open or create the journal. Raises StoreInUse, StoreCorrupt, Unavailable."""
+        """Open or create the journal.
+
+        Raises:
+            StoreInUse: Another process has it open.
+            StoreCorrupt: The database is corrupt.
+            Unavailable: The disk cannot be accessed.
+        """
         self._store = SideStore(
             path,
-            if_damaged=IF_DAMAGED,
+            if_damaged=CORRUPTION_REMEDY,
             alarms=alarms,
             write_buffer_size=WRITE_BUFFER_BYTES,
             max_file_size=FILE_BYTES,
             max_open_files=OPEN_FILES_MAX,
             bloom_filter_bits=10,
         )
-        self._pending = path.with_name(f"{path.name}-pending")
-        private_folder(self._pending)
-        self._filter: _Filter | None = None
+        self._pending_directory = path.with_name(f"{path.name}-pending")
+        private_folder(self._pending_directory)
+        self._filter: _BloomFilter | None = None
 
     async def ready(self) -> None:
-        """Prepare the journal for reads on the event loop. Raises Unavailable."""
+        """Prepare the journal for reads on the event loop, or raise `Unavailable`."""
         await self._store.ready()
 
     def load(self) -> None:
-        """Fill the filter, once. Blocks for a third of a second for a million exchanges."""
+        """Fill the Bloom filter on the first call. Blocks for 0.3 s per million exchanges."""
         if self._filter is None:
-            found = _Filter()
+            bloom = _BloomFilter()
             exchange_ids: list[bytes] = []
             for key in self._store.keys(b"d"):
                 exchange_ids.append(key[2:])
-                if len(exchange_ids) == READ_AT_ONCE:
-                    found.add(exchange_ids)
+                if len(exchange_ids) == LOAD_BATCH_SIZE:
+                    bloom.add(exchange_ids)
                     exchange_ids.clear()
-            found.add(exchange_ids)
-            self._filter = found
+            bloom.add(exchange_ids)
+            self._filter = bloom
 
-    def known(self, side: str, exchange_ids: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Return the exchanges that are on the ledger, each with the leaf hash of its item."""
+    def find_recorded(self, side: str, exchange_ids: Sequence[bytes]) -> dict[bytes, bytes]:
+        """Return the item's leaf hash for each of the exchanges that is on the ledger."""
         assert self._filter is not None, "the journal has been loaded"
         prefix = b"d" + side.encode()
-        found = {
-            each: self._store.get(prefix + each) for each in self._filter.possible(exchange_ids)
+        leaves = {
+            exchange_id: self._store.get(prefix + exchange_id)
+            for exchange_id in self._filter.candidates(exchange_ids)
         }
-        return {exchange_id: leaf for exchange_id, leaf in found.items() if leaf is not None}
+        return {exchange_id: leaf for exchange_id, leaf in leaves.items() if leaf is not None}
 
     def next_leaf(self, side: str) -> int:
-        """Return the ledger's next leaf in which to look for exchanges of a side."""
+        """Return the index of the next ledger leaf to scan for a side."""
         value = self._store.get(b"n" + side.encode())
         return 0 if value is None else int.from_bytes(value, "big")
 
-    def go_on_at(self, side: str, leaf_index: int) -> None:
-        """Keep the next leaf in which to look. Blocks. Raises Unavailable."""
+    def set_next_leaf(self, side: str, leaf_index: int) -> None:
+        """Save the index of the next leaf to scan, or raise `Unavailable`. Blocking."""
         self._store.write({b"n" + side.encode(): leaf_index.to_bytes(8, "big")})
 
     def pending(self, side: str) -> dict[bytes, bytes]:
-        """Return by id the records whose outcome was unknown when the last stream ended.
+        """Return the records whose outcome was unknown when the last stream ended, by id.
 
-        After a power loss one may be torn. Such a record was not submitted.
+        After a power loss a record may be incomplete. Such a record was never submitted.
         """
-        files = sorted(self._pending.glob(f"{side}-*"))
+        files = sorted(self._pending_directory.glob(f"{side}-*"))
         return {bytes.fromhex(file.name[2:]): file.read_bytes() for file in files}
 
     def begin(self, side: str, record_id: bytes, raw: bytes) -> None:
-        """Write a record to disk before it is submitted. Blocks. Raises Unavailable and keeps
-        nothing."""
-        path = self._file(side, record_id)
+        """Persist a record before it is submitted. Blocking.
+
+        Raises:
+            Unavailable: The write failed, and nothing was stored.
+        """
+        path = self._pending_path(side, record_id)
         try:
             with path.open("wb") as file:
                 file.write(raw)
                 file.flush()
                 os.fsync(file.fileno())
-            self._sync_folder()
+            self._sync_directory()
         except OSError as error:
             path.unlink(missing_ok=True)
             raise unavailable(error, path) from None
 
     def end(self, side: str, record_id: bytes, leaves: Mapping[bytes, bytes]) -> Callable[[], None]:
-        """Note the outcome of a record. Returns the write, to be called once, in any thread.
+        """Register the outcome of a record. Its exchanges are visible to lookups at once.
 
-        leaves: the leaf hashes of its items by exchange id; empty if it was refused. They are known
-        from now on. The write raises Unavailable, and then the record stays pending.
+        Args:
+            leaves: Leaf hashes of its items by exchange id; empty if it was rejected.
+
+        Returns:
+            A function that writes the outcome to disk. Call it once, from any thread. If it raises
+            `Unavailable`, the record stays pending.
         """
         assert self._filter is not None, "the journal has been loaded"
         prefix = b"d" + side.encode()
-        write = self._store.prepare({prefix + each: leaf for each, leaf in leaves.items()})
+        write = self._store.prepare(
+            {prefix + exchange_id: leaf for exchange_id, leaf in leaves.items()}
+        )
         self._filter.add(list(leaves))
-        return partial(self._end, write, self._file(side, record_id))
+        return partial(self._commit_outcome, write, self._pending_path(side, record_id))
 
-    def _end(self, write: Callable[[], None], pending: Path) -> None:
-        """Write first, then delete the file. So after a power loss a pending record is known if
-        accepted."""
+    def _commit_outcome(self, write: Callable[[], None], pending: Path) -> None:
+        """Write the outcome before deleting the file, so that a power loss cannot lose both."""
         write()
         try:
             pending.unlink(missing_ok=True)
-            self._sync_folder()
+            self._sync_directory()
         except OSError as error:
             raise unavailable(error, pending) from None
 
-    def _sync_folder(self) -> None:
-        folder = os.open(self._pending, os.O_RDONLY)
+    def _sync_directory(self) -> None:
+        descriptor = os.open(self._pending_directory, os.O_RDONLY)
         try:
-            os.fsync(folder)
+            os.fsync(descriptor)
         finally:
-            os.close(folder)
+            os.close(descriptor)
 
-    def _file(self, side: str, record_id: bytes) -> Path:
-        return self._pending / f"{side}-{record_id.hex()}"
+    def _pending_path(self, side: str, record_id: bytes) -> Path:
+        return self._pending_directory / f"{side}-{record_id.hex()}"
 
-    def receipt_record(self, grant_id: bytes, exchange_id: bytes) -> bytes | None:
-        """Return the record of an exchange's receipt under a grant, if it is indexed yet.
+    def get_receipt_record(self, grant_id: bytes, exchange_id: bytes) -> bytes | None:
+        """Return the id of the record with an exchange's receipt, if it has been indexed.
 
-        Another provider may attach the same id under a grant of its own.
+        The key includes the grant, because another provider may use the same exchange id.
         """
         return self._store.get(b"x" + grant_id + exchange_id)
 
-    def indexed(self, grant_id: bytes) -> int:
+    def indexed_line_count(self, grant_id: bytes) -> int:
         """Return the number of a grant's indexed receipt lines."""
         value = self._store.get(b"g" + grant_id)
         return 0 if value is None else int.from_bytes(value, "big")
 
-    def index(self, grant_id: bytes, lines: int, found: Mapping[bytes, bytes]) -> None:
-        """Index the receipts in a grant's lines up to number `lines`."""
-        puts = {b"x" + grant_id + each: record_id for each, record_id in found.items()}
-        self._store.write(puts | {b"g" + grant_id: lines.to_bytes(8, "big")})
+    def index_receipts(
+        self, grant_id: bytes, line_count: int, record_ids: Mapping[bytes, bytes]
+    ) -> None:
+        """Add receipts to the index, and mark the grant's first `line_count` lines as indexed."""
+        puts = {
+            b"x" + grant_id + exchange_id: record_id
+            for exchange_id, record_id in record_ids.items()
+        }
+        self._store.write(puts | {b"g" + grant_id: line_count.to_bytes(8, "big")})
 
     def close(self) -> None:
         """Close the database."""
         self._store.close()
 
 
-class _Filter:
+class _BloomFilter:
     """A blocked Bloom filter (Putze, Sanders and Singler, 2007): an id sets four bits of one word.
 
-    Ids are random, so the first eight bytes of an id select word and bits.
+    Ids are random, so their first eight bytes serve as the hash that selects word and bits.
     """
 
     def __init__(self) -> None:
         self._words = memoryview(bytearray(FILTER_BYTES)).cast("Q")
-        # One bit in each quarter of a word, for each value of two bytes.
+        # For each 16-bit value, a mask with one bit in each quarter of a word.
         self._masks = array(
             "Q",
             (
-                1 << (each & 15)
-                | 1 << 16 + (each >> 4 & 15)
-                | 1 << 32 + (each >> 8 & 15)
-                | 1 << 48 + (each >> 12)
-                for each in range(1 << 16)
+                1 << (bits & 15)
+                | 1 << 16 + (bits >> 4 & 15)
+                | 1 << 32 + (bits >> 8 & 15)
+                | 1 << 48 + (bits >> 12)
+                for bits in range(1 << 16)
             ),
         )
 
     def add(self, exchange_ids: Sequence[bytes]) -> None:
         """Add exchange ids."""
         words, masks, last = self._words, self._masks, len(self._words) - 1
-        for place in _places(exchange_ids):
-            words[place & last] |= masks[place >> 48]
+        for value in _hash_values(exchange_ids):
+            words[value & last] |= masks[value >> 48]
 
-    def possible(self, exchange_ids: Sequence[bytes]) -> list[bytes]:
-        """Return the ids that may have been added. The others have not."""
+    def candidates(self, exchange_ids: Sequence[bytes]) -> list[bytes]:
+        """Return the ids that may have been added. There are no false negatives."""
         words, masks, last = self._words, self._masks, len(self._words) - 1
         return [
             exchange_id
-            for exchange_id, place in zip(exchange_ids, _places(exchange_ids), strict=True)
-            if not masks[place >> 48] & ~words[place & last]
+            for exchange_id, value in zip(exchange_ids, _hash_values(exchange_ids), strict=True)
+            if not masks[value >> 48] & ~words[value & last]
         ]
 
 
-def _places(exchange_ids: Sequence[bytes]) -> list[int]:
-    """Return the first 64 bits of each id of 32 bytes."""
+def _hash_values(exchange_ids: Sequence[bytes]) -> list[int]:
+    """Return the first 64 bits of each 32-byte id."""
     numbers: Any = memoryview(b"".join(exchange_ids)).cast("Q")[::4]
-    found: list[int] = numbers.tolist()
-    return found
+    values: list[int] = numbers.tolist()
+    return values

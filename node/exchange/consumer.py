@@ -15,54 +15,64 @@ from typing import Any
 
 import structlog
 
-from contracts.catalogue import QueryRefused, dataset
-from contracts.consortium import speaks_for
+from contracts.catalogue import QueryRefused, get_dataset
+from contracts.consortium import may_act_for
 from contracts.exchanges import (
     QUERY_BYTES_MAX,
     ExchangeRequest,
     commitment,
 )
-from contracts.grants import Grant, grant, standing
+from contracts.grants import Grant, check_grant_valid, get_grant
 from contracts.refusals import Refusal
-from ledger.quotas import FairQuota, first_to_go
+from ledger.quotas import FairQuota, select_eviction
 from node.credentials.record_signer import RecordSigner
 from node.errors import Unavailable
 from node.exchange.acknowledger import Acknowledger
 from node.exchange.batcher import DISK_UNAVAILABLE
 from node.exchange.errors import ExchangeRefused
 from node.exchange.receipt_verifier import ReceiptVerifier, verify_content
-from node.exchange.release_fetcher import Attempt, ReleaseFetcher, Remember
-from node.exchange.response_builder import query_of
+from node.exchange.release_fetcher import Attempt, PersistAttempt, ReleaseFetcher
+from node.exchange.response_builder import parse_request_query
 from node.exchange.spool import (
-    ANSWER,
+    CHUNK,
     Chunk,
     Spool,
     SpooledResult,
     SpoolFull,
 )
-from node.exchange.vault import ConsumerEntry, NoData, Vault
+from node.exchange.vault import ConsumerEntry, StoredFailure, Vault
 from node.runtime.node import Node
 
-TRACELESS = ("busy", "no-leader", "source-unavailable")
-"""Answers of a provider that serves nobody now. It counts them on the ledger, by grant. The
-consumer keeps no entry: an app that tries again and again would fill the vault."""
+TRANSIENT_FAILURES = ("busy", "no-leader", "source-unavailable")
+"""Codes of a provider that cannot serve anyone at the moment.
+
+The provider counts these failures on the ledger, per grant. The consumer stores no vault entry for
+them, because an application that keeps retrying would fill the vault.
+"""
 
 
-KEPT_MAX = 64
-"""Limit of the large results that wait for their apps to read on. Beyond it, the oldest result of
-the app with the most is dropped, but first those that were read to their end."""
+RETAINED_MAX = 64
+"""Maximum number of large responses that are retained for applications to page through.
 
-KEPT_S = 600.0
-"""Seconds that one such result waits."""
+Fully read responses are evicted first, then the oldest of the application that has the most.
+"""
+
+RETAINED_S = 600.0
+"""How long a large response is retained."""
 
 log = structlog.get_logger("concordat.exchange")
 
 
 @dataclass(frozen=True, slots=True)
 class DataRequest:
-    """An app's request for data. fields: None for all granted ones. actor: name of the app's token.
-    official: pseudonym of the person or service that acts, empty for the app itself. sign_in: the
-    ID token of a person who asks for the uses of her data, else empty."""
+    """An application's request for data.
+
+    Attributes:
+        fields: The fields to return, or None for all granted fields.
+        actor: Name of the application's token.
+        official: Pseudonym of the person or service that acts; empty for the application itself.
+        sign_in: ID token of a data subject who requests their access log; otherwise empty.
+    """
 
     grant_id: bytes
     purpose: str
@@ -76,12 +86,16 @@ class DataRequest:
 
 @dataclass(slots=True)
 class DataResponse:
-    """Checked data, and the place of its receipt. next_offset: start of the next window, if any.
-    only: the checked rows of a small result with one chunk. grant_id, version: of the grant.
-    blinding: opens the receipt's commitment to the content, request_blinding the one to fields and
-    query.
+    """Verified data and the location of its receipt.
 
     Read it chunk by chunk, then call `close`.
+
+    Attributes:
+        next_offset: Offset of the next window of rows, or None if there are no more.
+        version: Version of the grant.
+        blinding: Opens the receipt's commitment to the content.
+        request_blinding: Opens its commitment to the fields and the query.
+        single_chunk: The decoded chunk, if the result is small and has only one.
     """
 
     exchange_id: bytes
@@ -94,19 +108,19 @@ class DataResponse:
     version: int
     blinding: bytes
     request_blinding: bytes
-    only: Chunk | None = None
+    single_chunk: Chunk | None = None
 
     @property
     def chunks(self) -> int:
         """The number of chunks, at least 1."""
         return self.result.count
 
-    def answer(self, number: int = 0) -> Chunk:
-        """Return a chunk's rows, 0 ≤ number < chunks."""
-        return self.only or ANSWER.decode(self.result.chunk(number))
+    def read_chunk(self, number: int = 0) -> Chunk:
+        """Return a decoded chunk, 0 <= number < chunks."""
+        return self.single_chunk or CHUNK.decode(self.result.chunk(number))
 
     def close(self) -> None:
-        """Discard the rows."""
+        """Discard the spooled data."""
         self.result.discard()
 
 
@@ -121,272 +135,315 @@ class Consumer:
         self._fetcher = ReleaseFetcher(node=node, author=author)
         self._verifier = ReceiptVerifier(node)
         self.acknowledger = Acknowledger(node=node, author=author)
-        self._kept: dict[bytes, tuple[DataResponse, str, float]] = {}
-        self._places: FairQuota[str] = FairQuota(node.config.limits.exchanges_in_flight_max)
+        self._retained: dict[bytes, tuple[DataResponse, str, float]] = {}
+        self._slots: FairQuota[str] = FairQuota(node.config.limits.exchanges_in_flight_max)
 
     @property
     def in_flight(self) -> int:
-        """The number of exchanges that apps of this node wait for."""
-        return self._places.used
+        """The number of exchanges in progress for this node's applications."""
+        return self._slots.used
 
     async def stop(self) -> None:
-        """Stop, once the acknowledgements under way are recorded."""
+        """Wait until the pending acknowledgements are recorded."""
         await self.acknowledger.stop()
 
     async def exchange(
         self,
-        wanted: DataRequest,
+        data_request: DataRequest,
         *,
         timeout_s: float,
-        remember: Remember | None = None,
-        before: Attempt | None = None,
+        persist: PersistAttempt | None = None,
+        previous: Attempt | None = None,
     ) -> DataResponse:
-        """Get data under a certified receipt. Raises ExchangeRefused.
+        """Fetch data under a certified receipt.
 
-        remember: given if the exchange may be repeated. before: an earlier attempt, to get its
-        answer and receipt; `repeated-exchange` if its provider's node has lost them.
+        Args:
+            persist: Stores the attempt. If given, the exchange is repeatable.
+            previous: An earlier attempt whose response and receipt should be fetched again.
+
+        Raises:
+            ExchangeRefused: The exchange was refused or failed. The code is `repeated-exchange` if
+                the provider's node no longer has the earlier attempt.
         """
-        known = self._held(wanted.grant_id)
+        grant_state = self._get_grant(data_request.grant_id)
         try:
-            attempt = before or self._attempt(wanted, known, repeatable=remember is not None)
+            attempt = previous or self._create_attempt(
+                data_request, grant_state, repeatable=persist is not None
+            )
         except QueryRefused as error:
             raise ExchangeRefused("query-refused", str(error)) from None
-        if not self._places.take(wanted.actor):
-            raise ExchangeRefused("busy", f"{self.in_flight} exchanges are under way")
-        asked = attempt.asked
-        result = self._result(wanted.actor, known)
-        received = None
-        entry = _entry_of(attempt, wanted)
+        if not self._slots.acquire(data_request.actor):
+            raise ExchangeRefused("busy", f"{self.in_flight} exchanges are in progress")
+        request = attempt.request
+        result = self._create_result(data_request.actor, grant_state)
+        response = None
+        entry = _build_vault_entry(attempt, data_request)
         try:
-            received = await self._carried_out(
-                attempt, known, result, entry, timeout_s, remember, again=before is not None
+            response = await self._fetch_and_verify(
+                attempt,
+                grant_state,
+                result,
+                entry,
+                timeout_s,
+                persist,
+                is_retry=previous is not None,
             )
-            return received
+            return response
         except (ExchangeRefused, SpoolFull, Unavailable, asyncio.CancelledError) as error:
-            refused = _refusal_of(error)
-            is_traceless = error is refused and refused.code in TRACELESS
-            if attempt.node_id is not None and not is_traceless:
-                await self._keep_failure(asked, entry, refused)
+            refusal = _to_refusal(error)
+            is_transient = error is refusal and refusal.code in TRANSIENT_FAILURES
+            if attempt.node_id is not None and not is_transient:
+                await self._store_failure(request, entry, refusal)
             if isinstance(error, asyncio.CancelledError):
                 raise
-            raise refused from None
+            raise refusal from None
         finally:
-            self._places.give_back(wanted.actor)
-            if received is None:
+            self._slots.release(data_request.actor)
+            if response is None:
                 result.discard()
 
-    def _keep(self, asked: ExchangeRequest, entry: ConsumerEntry) -> asyncio.Future[None]:
-        """Keep the entry of a request. The future is done once it is on disk.
+    def _store_entry(self, request: ExchangeRequest, entry: ConsumerEntry) -> asyncio.Future[None]:
+        """Store the vault entry of a request. The future is done once it is on disk.
 
-        A portal keeps nothing of a person's look, and so no list of those who looked. The provider
-        has what opens its receipt.
+        Access log requests are not stored, so a portal has no list of the people who used it. The
+        provider has the openings of their receipts.
         """
-        if not asked.sign_in:
-            return self._vault.keep(asked.exchange_id, entry)
+        if not request.sign_in:
+            return self._vault.put_entry(request.exchange_id, entry)
         done = asyncio.get_running_loop().create_future()
         done.set_result(None)
         return done
 
-    async def _keep_failure(
-        self, asked: ExchangeRequest, entry: ConsumerEntry, refused: ExchangeRefused
+    async def _store_failure(
+        self, request: ExchangeRequest, entry: ConsumerEntry, refusal: ExchangeRefused
     ) -> None:
-        """Keep what opens the commitments of a request that the provider may have recorded."""
+        """Store the openings of a failed request, which the provider may have recorded."""
         with suppress(Unavailable):
-            if entry.receipt_record is not None or not self._vault.holds(asked.exchange_id):
-                entry.failed = NoData(refused.code, refused.detail, asked.created_ms)
-                await self._keep(asked, entry)
+            if entry.receipt_record is not None or not self._vault.has_entry(request.exchange_id):
+                entry.failed = StoredFailure(refusal.code, refusal.detail, request.created_ms)
+                await self._store_entry(request, entry)
 
-    async def _carried_out(
+    async def _fetch_and_verify(
         self,
         attempt: Attempt,
-        known: Grant,
+        grant_state: Grant,
         result: SpooledResult,
         entry: ConsumerEntry,
         timeout_s: float,
-        remember: Remember | None,
+        persist: PersistAttempt | None,
         *,
-        again: bool,
+        is_retry: bool,
     ) -> DataResponse:
-        """Fetch the data, and check it against the certified receipt. Raises ExchangeRefused.
+        """Fetch the data, verify it against the certified receipt, and acknowledge it.
 
-        entry: of the exchange in the vault. It gets what opens the receipt, too.
+        The openings of the receipt are added to `entry`, which is stored in the vault.
         """
-        asked = attempt.asked
+        request = attempt.request
         await self._vault.ready()
-        head = await self._fetcher.fetch(attempt, known, result, timeout_s, remember)
-        entry.receipt_record, entry.response_blinding = head.receipt_record, head.response_blinding
-        if head.subjects is not None:
-            entry.subjects_blinding = head.subjects.blinding
-            entry.tag_proofs = head.subjects.proofs
-        kept = self._keep(asked, entry)
-        await asyncio.sleep(0)  # the write begins, so the disk works during the check
-        receipt, height, leaf_index = await self._verifier.verify(asked, known, head, timeout_s)
-        await kept
+        header = await self._fetcher.fetch(attempt, grant_state, result, timeout_s, persist)
+        entry.receipt_record, entry.response_blinding = (
+            header.receipt_record,
+            header.response_blinding,
+        )
+        if header.subjects is not None:
+            entry.subjects_blinding = header.subjects.blinding
+            entry.tag_proofs = header.subjects.proofs
+        stored = self._store_entry(request, entry)
+        await asyncio.sleep(0)  # start the write, so that it overlaps with verification
+        receipt, height, leaf_index = await self._verifier.verify(
+            request, grant_state, header, timeout_s
+        )
+        await stored
         if result.is_small:
-            only = verify_content(asked, receipt, result, head.next_offset)
+            single_chunk = verify_content(request, receipt, result, header.next_offset)
         else:
-            only = await asyncio.to_thread(verify_content, asked, receipt, result, head.next_offset)
-        if again:
-            self.acknowledger.acknowledge_retry(attempt, head.receipt_record, receipt)
+            single_chunk = await asyncio.to_thread(
+                verify_content, request, receipt, result, header.next_offset
+            )
+        if is_retry:
+            self.acknowledger.acknowledge_retry(attempt, header.receipt_record, receipt)
         else:
-            self.acknowledger.acknowledge(attempt, head.receipt_record, receipt)
+            self.acknowledger.acknowledge(attempt, header.receipt_record, receipt)
         return DataResponse(
-            asked.exchange_id,
+            request.exchange_id,
             result,
-            head.receipt_record,
+            header.receipt_record,
             height,
             leaf_index,
-            head.next_offset,
-            asked.grant_id,
-            asked.grant_version,
-            head.response_blinding,
-            asked.request_blinding,
-            only,
+            header.next_offset,
+            request.grant_id,
+            request.grant_version,
+            header.response_blinding,
+            request.request_blinding,
+            single_chunk,
         )
 
-    def _held(self, grant_id: bytes) -> Grant:
-        """Return a grant of this department. Raises ExchangeRefused."""
-        view, own = self._node.executed_view(), self._author.department
-        if not speaks_for(view, self._node.identity.node_id, own):
-            raise ExchangeRefused("hosts-key", f"this node does not act for {own} now")
-        known = grant(view, grant_id)
-        if known is None:
+    def _get_grant(self, grant_id: bytes) -> Grant:
+        """Return a grant whose consumer is this department, or raise `ExchangeRefused`."""
+        view, department = self._node.executed_view(), self._author.department
+        if not may_act_for(view, self._node.identity.node_id, department):
+            raise ExchangeRefused(
+                "host-key-not-allowed", f"this node does not currently act for {department}"
+            )
+        grant_state = get_grant(view, grant_id)
+        if grant_state is None:
             raise ExchangeRefused("unknown-grant", grant_id.hex())
-        if known.consumer != own:
-            raise ExchangeRefused("not-the-consumer", f"{known.consumer} holds this grant")
-        return known
+        if grant_state.consumer != department:
+            raise ExchangeRefused("not-the-consumer", f"{grant_state.consumer} holds this grant")
+        return grant_state
 
-    async def check_standing(self, grant_id: bytes, version: int, *, timeout_s: float) -> None:
-        """Check that data of this version of a grant may still be delivered, by everything that a
-        majority has committed. Raises ExchangeRefused."""
+    async def check_grant_valid(self, grant_id: bytes, version: int, *, timeout_s: float) -> None:
+        """Check, after a read barrier, that data under this grant version may still be delivered.
+
+        Raises:
+            ExchangeRefused: The grant is no longer valid, has a new version, or there is no leader.
+        """
         if await self._node.read_barrier(timeout_s=timeout_s) is None:
-            raise ExchangeRefused("no-leader", "nobody could confirm that the grant still stands")
-        known = grant(self._node.executed_view(), grant_id)
-        assert known is not None, "what came under a grant has it"
-        refusal = standing(
-            self._node.executed_view(), known, time_ms=self._node.ledger_clock.now_ms()
+            raise ExchangeRefused(
+                "no-leader", "no leader could confirm that the grant is still valid"
+            )
+        grant_state = get_grant(self._node.executed_view(), grant_id)
+        assert grant_state is not None, "the grant of a completed exchange exists"
+        refusal = check_grant_valid(
+            self._node.executed_view(), grant_state, time_ms=self._node.ledger_clock.now_ms()
         )
-        if refusal is None and known.version != version:
-            refusal = Refusal("other-version", f"version {known.version} is in force by now")
+        if refusal is None and grant_state.version != version:
+            refusal = Refusal("version-mismatch", f"the current version is {grant_state.version}")
         if refusal is not None:
             raise ExchangeRefused(refusal.code, refusal.detail)
 
-    async def restored(
-        self, asked: ExchangeRequest, app: str, chunks: Iterator[bytes]
+    async def restore(
+        self, request: ExchangeRequest, app: str, chunks: Iterator[bytes]
     ) -> SpooledResult:
-        """Spool again an answer that was checked before and comes from disk. Raises
-        ExchangeRefused, and the errors of `chunks`."""
-        known = grant(self._node.executed_view(), asked.grant_id)
-        assert known is not None, "what came under a grant has it"
-        result = self._result(app, known)
+        """Spool a previously verified response that is read from disk.
+
+        Errors from `chunks` propagate.
+
+        Raises:
+            ExchangeRefused: The spool is full or its disk is unavailable.
+        """
+        grant_state = get_grant(self._node.executed_view(), request.grant_id)
+        assert grant_state is not None, "the grant of a completed exchange exists"
+        result = self._create_result(app, grant_state)
 
         def fill() -> None:
             for chunk in chunks:
                 result.add(chunk)
             result.finish()
 
-        whole = False
+        is_complete = False
         try:
             await asyncio.to_thread(fill)
-            whole = True
+            is_complete = True
             return result
         except SpoolFull as error:
             raise ExchangeRefused("busy", str(error)) from None
         except Unavailable as error:
-            raise _not_kept(error) from None
+            raise _disk_refusal(error) from None
         finally:
-            if not whole:
+            if not is_complete:
                 result.discard()
 
-    def keep(self, received: DataResponse, actor: str) -> None:
-        """Keep a large result for KEPT_S, so that its app can read on, or read its end again."""
-        before, _, _ = self._kept.get(received.exchange_id, (received, "", 0.0))
-        if before is not received:
-            self.drop(received.exchange_id)
-        while len(self._kept) >= KEPT_MAX:
-            spare = (each for each, (kept, _, _) in self._kept.items() if kept.result.is_spare)
-            owners = {each: whose for each, (_, whose, _) in self._kept.items()}
-            self.drop(next(spare, None) or first_to_go(owners))
-        self._kept[received.exchange_id] = (received, actor, self._now() + KEPT_S)
-        asyncio.get_running_loop().call_later(KEPT_S + 1, self._drop_late)
+    def retain(self, response: DataResponse, actor: str) -> None:
+        """Retain a large response for `RETAINED_S`, so that its application can page through it."""
+        previous, _, _ = self._retained.get(response.exchange_id, (response, "", 0.0))
+        if previous is not response:
+            self.drop(response.exchange_id)
+        while len(self._retained) >= RETAINED_MAX:
+            evictable = (
+                exchange_id
+                for exchange_id, (retained, _, _) in self._retained.items()
+                if retained.result.is_evictable
+            )
+            owners = {exchange_id: owner for exchange_id, (_, owner, _) in self._retained.items()}
+            self.drop(next(evictable, None) or select_eviction(owners))
+        self._retained[response.exchange_id] = (response, actor, self._now() + RETAINED_S)
+        asyncio.get_running_loop().call_later(RETAINED_S + 1, self._drop_expired)
 
-    def _drop_late(self) -> None:
-        for exchange_id, (_, _, until) in list(self._kept.items()):
-            if until <= self._now():
+    def _drop_expired(self) -> None:
+        for exchange_id, (_, _, expiry_s) in list(self._retained.items()):
+            if expiry_s <= self._now():
                 self.drop(exchange_id)
 
-    def kept(self, exchange_id: bytes, actor: str) -> DataResponse | None:
-        """Return a result that is kept for this app, or None."""
-        received, whose, until = self._kept.get(exchange_id, (None, "", 0.0))
-        return received if whose == actor and until > self._now() else None
+    def get_retained(self, exchange_id: bytes, actor: str) -> DataResponse | None:
+        """Return a response that is retained for this application, or None."""
+        response, owner, expiry_s = self._retained.get(exchange_id, (None, "", 0.0))
+        return response if owner == actor and expiry_s > self._now() else None
 
     def drop(self, exchange_id: bytes) -> None:
-        """Drop a result that is kept."""
-        found = self._kept.pop(exchange_id, None)
-        if found is not None:
-            found[0].close()
+        """Discard a retained response."""
+        retained = self._retained.pop(exchange_id, None)
+        if retained is not None:
+            retained[0].close()
 
     @staticmethod
     def _now() -> float:
         return asyncio.get_running_loop().time()
 
-    def _result(self, actor: str, known: Grant) -> SpooledResult:
-        return self._spool.begin(owner=(actor, known.request.provider))
+    def _create_result(self, actor: str, grant_state: Grant) -> SpooledResult:
+        return self._spool.begin(owner=(actor, grant_state.request.provider))
 
-    def _attempt(self, wanted: DataRequest, known: Grant, *, repeatable: bool) -> Attempt:
-        """Begin a new exchange. Raises QueryRefused."""
-        offered = dataset(self._node.executed_view(), known.request.provider, known.request.dataset)
+    def _create_attempt(
+        self, data_request: DataRequest, grant_state: Grant, *, repeatable: bool
+    ) -> Attempt:
+        """Build the request for a new exchange. Raise `QueryRefused` if the query is invalid."""
+        dataset_state = get_dataset(
+            self._node.executed_view(), grant_state.request.provider, grant_state.request.dataset
+        )
         case_blinding, actor_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
-        actor = (wanted.official or wanted.actor).encode()
+        actor = (data_request.official or data_request.actor).encode()
         ledger_id = self._node.ledger_id
-        asked = ExchangeRequest(
+        request = ExchangeRequest(
             version=1,
             ledger_id=ledger_id,
-            grant_id=wanted.grant_id,
+            grant_id=data_request.grant_id,
             exchange_id=secrets.token_bytes(32),
             consumer=self._author.department,
             actor=commitment(ledger_id, role="actor", blinding=actor_blinding, content=actor),
-            grant_version=known.version,
-            purpose=wanted.purpose,
-            fields=wanted.fields or known.request.fields,
-            query=query_bytes(wanted.query),
+            grant_version=grant_state.version,
+            purpose=data_request.purpose,
+            fields=data_request.fields or grant_state.request.fields,
+            query=encode_query(data_request.query),
             request_blinding=secrets.token_bytes(32),
             case=commitment(
-                ledger_id, role="case", blinding=case_blinding, content=wanted.case.encode()
+                ledger_id, role="case", blinding=case_blinding, content=data_request.case.encode()
             ),
             created_ms=self._node.clock.now_ms(),
             repeatable=repeatable,
-            sign_in=wanted.sign_in,
+            sign_in=data_request.sign_in,
         )
-        if offered is not None:
-            query_of(asked, known, offered)  # a malformed query leaves no trace on the ledger
-        return Attempt(asked, case_blinding, actor_blinding, self._node.events.height)
+        if dataset_state is not None:
+            parse_request_query(
+                request, grant_state, dataset_state
+            )  # keeps malformed queries off the ledger
+        return Attempt(request, case_blinding, actor_blinding, self._node.events.height)
 
 
-def _refusal_of(error: BaseException) -> ExchangeRefused:
-    """Return the refusal that an app gets for an error."""
+def _to_refusal(error: BaseException) -> ExchangeRefused:
+    """Convert an error to the refusal that the application receives."""
     match error:
         case ExchangeRefused():
             return error
         case SpoolFull():
             return ExchangeRefused("busy", str(error))
         case Unavailable():
-            return _not_kept(error)
-    return ExchangeRefused("given-up", "this node stopped, or nobody waited any more")
+            return _disk_refusal(error)
+    return ExchangeRefused("cancelled", "this node stopped, or the caller cancelled the request")
 
 
-def _not_kept(error: Unavailable) -> ExchangeRefused:
-    log.error("an exchange cannot be kept", error=str(error), remedy=error.remedy)
+def _disk_refusal(error: Unavailable) -> ExchangeRefused:
+    log.error("cannot store exchange", error=str(error), remedy=error.remedy)
     return ExchangeRefused("disk-unavailable", DISK_UNAVAILABLE)
 
 
 _QUERY_JSON = json.JSONEncoder(ensure_ascii=False, sort_keys=True)
 
 
-def query_bytes(query: dict[str, Any]) -> bytes:
-    """Encode a query as it is sent. The provider refuses half a character in it.
+def encode_query(query: dict[str, Any]) -> bytes:
+    """Encode a query as JSON. Lone surrogates are passed on, and the provider refuses them.
 
-    Raises QueryRefused beyond QUERY_BYTES_MAX.
+    Raises:
+        QueryRefused: The result is longer than `QUERY_BYTES_MAX`.
     """
     text = _QUERY_JSON.encode(query)
     data = text.encode("utf-8", "surrogatepass")
@@ -395,17 +452,17 @@ def query_bytes(query: dict[str, Any]) -> bytes:
     return data
 
 
-def _entry_of(attempt: Attempt, wanted: DataRequest) -> ConsumerEntry:
-    """Return the data that opens the request's commitments, for the consumer to keep."""
-    asked = attempt.asked
+def _build_vault_entry(attempt: Attempt, data_request: DataRequest) -> ConsumerEntry:
+    """Build the vault entry with the openings of the request's commitments."""
+    request = attempt.request
     return ConsumerEntry(
-        grant_id=asked.grant_id,
-        request_blinding=asked.request_blinding,
-        case=wanted.case,
+        grant_id=request.grant_id,
+        request_blinding=request.request_blinding,
+        case=data_request.case,
         case_blinding=attempt.case_blinding,
-        app=wanted.actor,
-        actor=wanted.official or wanted.actor,
+        app=data_request.actor,
+        actor=data_request.official or data_request.actor,
         actor_blinding=attempt.actor_blinding,
-        query=asked.query,
-        fields=asked.fields,
+        query=request.query,
+        fields=request.fields,
     )

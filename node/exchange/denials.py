@@ -42,7 +42,7 @@ class DenialRecorder:
         self._clock = clock
         self._tasks = tasks
         self._batcher = Batcher(
-            "exchange.denials", node=node, author=author, pause_s=lambda: DENIAL_DELAY_S
+            "exchange.denials", node=node, author=author, delay_s=lambda: DENIAL_DELAY_S
         )
         self._pending: dict[_Key, tuple[bytes, Denial]] = {}
         self._quota: FairQuota[str] = FairQuota(PENDING_MAX)
@@ -67,7 +67,7 @@ class DenialRecorder:
         if key in self._pending:
             grant_id, denial = self._pending[key]
             self._pending[key] = grant_id, msgspec.structs.replace(denial, count=denial.count + 1)
-        elif self._quota.take(request.consumer):
+        elif self._quota.acquire(request.consumer):
             commitment = request_commitment(self._node.ledger_id, request)
             denial = Denial(request.exchange_id, request.consumer, commitment, code, 1)
             self._pending[key] = request.grant_id, denial
@@ -76,5 +76,5 @@ class DenialRecorder:
     async def _submit_after(self, delay_s: float, key: _Key) -> None:
         await self._tasks.sleep(delay_s)
         grant_id, denial = self._pending.pop(key)
-        self._quota.give_back(denial.consumer)
+        self._quota.release(denial.consumer)
         await self._batcher.add(grant_id, encode(denial))

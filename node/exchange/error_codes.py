@@ -1,111 +1,113 @@
-"""The causes of a failed exchange, beside the contracts' refusals, each with its remedy."""
+"""Error codes of failed exchanges, each with its meaning and remedy."""
 
 from contracts.refusals import Explanation
 
 FAILURES: dict[str, Explanation] = {
     "malformed-request": Explanation(
-        "The provider could not read the signed request.",
-        "Run the same version on both sides; report it.",
+        "The provider could not parse the signed request.",
+        "Run the same version on both nodes. If the error persists, report it.",
     ),
     "stale-request": Explanation(
-        "The request's time is more than five minutes from the provider's clock.",
-        "Set the clocks of both nodes.",
+        "The request's timestamp differs from the provider's clock by more than five minutes.",
+        "Synchronize the clocks of both nodes.",
     ),
     "repeated-exchange": Explanation(
-        "The provider was asked for this very exchange before.", "Ask again."
+        "The provider has already received a request with this exchange id.", "Send a new request."
     ),
     "unknown-method": Explanation(
-        "The other node has no such procedure.", "Run the same version on both sides."
+        "The other node does not support this RPC method.", "Run the same version on both nodes."
     ),
     "no-source": Explanation(
         "The provider's node has no source for this dataset.",
         "Ask the provider's operator to add `[sources.…]` with this dataset.",
     ),
     "source-unavailable": Explanation(
-        "The provider's source is down, slow or refuses the login.",
-        "Try again later; the provider's operator sees the cause in the node's log.",
+        "The provider's source is down, too slow, or rejects the login.",
+        "Retry later. The provider's operator can find the cause in the node's log.",
     ),
-    "source-misbehaved": Explanation(
-        "The provider's source gave something else than its dataset describes, or only a part.",
-        "Ask the provider's operator: the node's log names column, row and remedy, and "
-        "`concordat-node doctor` finds them before anybody asks.",
+    "source-invalid-data": Explanation(
+        "The provider's source returned incomplete data, or data that does not match the "
+        "dataset's description.",
+        "Contact the provider's operator. The node's log gives the column, row and remedy, and "
+        "`concordat-node doctor` detects such errors in advance.",
     ),
-    "subjects-key-away": Explanation(
-        "The provider's node lacks the key for the tags of the grant's data subjects. Another node "
-        "of that department may have it, and does not answer.",
+    "tag-key-unavailable": Explanation(
+        "The provider's node does not have the grant's subject tag key. Another node of that "
+        "department may have it, but is not responding.",
         "Ask the provider's operator to start the other node, or to retire it if it is lost.",
     ),
-    "not-your-turn": Explanation(
-        "Only the department whose turn it is to count a provider's index of uses sees the tags.",
-        "Nothing: the node asks again when its turn comes.",
+    "not-the-recounter": Explanation(
+        "Only the department that is currently selected to recount a provider's usage index may "
+        "read its tags.",
+        "No action is needed. The node retries when its department is selected.",
     ),
     "sign-in-refused": Explanation(
-        "The ID token of the person who asks for the uses of her data does not count here.",
-        "Sign in again. If it stays so, compare the token with the issuer on the ledger: its keys, "
-        "its claims, and the portal's `client_id`.",
+        "The ID token of the person who requests the access log is not accepted.",
+        "Sign in again. If the error persists, compare the token with the issuer on the ledger: "
+        "its keys, its claims, and the portal's `client_id`.",
     ),
-    "sign-in-old": Explanation(
-        "The person signed in too long ago, or the token has ended.",
-        "Sign in again; portals ask the issuer with `max_age`.",
+    "sign-in-expired": Explanation(
+        "The person signed in too long ago, or the ID token has expired.",
+        "Sign in again. Portals should send `max_age` to the issuer.",
     ),
-    "representation-ended": Explanation(
-        "The right to represent this person has ended.",
+    "representation-expired": Explanation(
+        "The right to represent this person has expired.",
         "Sign in for yourself, or have the right renewed where it is registered.",
     ),
-    "looked-too-often": Explanation(
-        "The same person has looked 30 times within an hour.",
-        "Look again an hour after the first time.",
+    "lookup-rate-limited": Explanation(
+        "The same person has made 30 lookups within an hour.",
+        "Retry an hour after the first lookup.",
     ),
     "not-certified": Explanation(
         "The receipt was not certified in time, so nothing was released. If it is certified later, "
         "the provider voids it.",
-        "Try again; see `waits_for` in the provider's status.",
+        "Retry. If the error persists, check the provider's status.",
     ),
     "out-of-service": Explanation(
-        "The provider's node stops, or takes part no more because its key is spent.",
-        "Ask another node of that department, or its operator.",
+        "The provider's node is stopping, or no longer participates because its key is disabled.",
+        "Use another node of that department, or contact its operator.",
     ),
     "disk-unavailable": Explanation(
         "One of the two nodes cannot write to the disk of `node.spool`.",
-        "Ask the node's operator to make room: its alarm `disk-unavailable` names the disk. Then "
-        "ask again.",
+        "Ask the node's operator to free disk space, then retry. The alarm `disk-unavailable` "
+        "identifies the disk.",
     ),
-    "release-window-over": Explanation(
+    "release-window-expired": Explanation(
         "Certification and release took longer than the setting release-window-ms. The provider "
-        "voids the receipt, with what had left.",
-        "Ask again.",
+        "voids the receipt and records how much data was sent.",
+        "Send a new request.",
     ),
     "unknown-exchange": Explanation(
-        "The connection broke, and the provider no longer keeps the exchange: its window is over, "
-        "or its node restarted. If there was a receipt, the provider voids it.",
-        "Ask again.",
+        "The connection was lost, and the provider no longer has the exchange: its release "
+        "window expired, or its node restarted. If there was a receipt, the provider voids it.",
+        "Send a new request.",
     ),
-    "release-broken": Explanation(
-        "The connection between the nodes broke again and again.",
-        "Ask again, with the same `Idempotency-Key` if there was one; see `peers` in "
-        "`GET /v1/status`.",
+    "release-interrupted": Explanation(
+        "The connection between the nodes was lost repeatedly.",
+        "Retry, with the same `Idempotency-Key` if there was one. Check `peers` in `GET "
+        "/v1/status`.",
     ),
-    "malformed-answer": Explanation(
-        "The provider sent nothing, or something that is no answer.",
-        "Report it to the provider; keep the exchange id.",
+    "malformed-response": Explanation(
+        "The provider's response was empty or malformed.",
+        "Report it to the provider, with the exchange id.",
     ),
     "receipt-missing": Explanation(
         "The consumer's node did not see the receipt certified in time.",
-        "Try again; what does `/readyz` of the consumer's node wait for?",
+        "Retry. If the error persists, check `/readyz` on the consumer's node.",
     ),
     "receipt-mismatch": Explanation(
-        "The receipt on the ledger is not of this request, or the content is not what it commits "
-        "to.",
-        "Tell the provider; its receipt is evidence on the ledger.",
+        "The receipt on the ledger belongs to another request, or the content does not match its "
+        "commitment.",
+        "Report it to the provider. The receipt on the ledger is evidence.",
     ),
-    "given-up": Explanation(
-        "The consumer's node stopped before the answer came. If there is a receipt, the provider "
-        "voids it.",
-        "Ask again.",
+    "cancelled": Explanation(
+        "The consumer's node stopped before the response arrived. If there is a receipt, the "
+        "provider voids it.",
+        "Retry the request.",
     ),
     "provider-unavailable": Explanation(
-        "No node of the provider could be reached, or it stopped answering.",
-        "Try again; the alarm `peer-unreachable` of this node says why.",
+        "No node of the provider could be reached, or it stopped responding.",
+        "Retry. This node's alarm `peer-unreachable` gives the cause.",
     ),
 }
-"""By code. Codes that are also refusals are in `contracts.refusals`."""
+"""Explanations by error code. The contracts' own codes are in `contracts.refusals`."""

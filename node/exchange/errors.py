@@ -1,8 +1,13 @@
-"""The error that an application receives instead of data."""
+"""Errors that a caller receives instead of data."""
 
 
 class ExchangeRefused(Exception):
-    """The exchange did not take place. code: of a refusal or a problem. detail: for a person."""
+    """An exchange was refused or failed.
+
+    Attributes:
+        code: An error code from `contracts.refusals` or `node.exchange.error_codes`.
+        detail: A human-readable explanation.
+    """
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(f"{code}: {detail}")
@@ -11,7 +16,12 @@ class ExchangeRefused(Exception):
 
 
 class SignInRefused(Exception):
-    """The sign-in does not count. code: as `node.exchange.error_codes` explains it."""
+    """A data subject's sign-in was not accepted.
+
+    Attributes:
+        code: An error code from `node.exchange.error_codes`.
+        detail: A human-readable explanation.
+    """
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(f"{code}: {detail}")

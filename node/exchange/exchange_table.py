@@ -15,7 +15,7 @@ from enum import Enum
 from contracts.exchanges import (
     Void,
 )
-from contracts.limits import stepped_bytes
+from contracts.limits import round_up_bytes
 from ledger.quotas import FairEvictionIndex, FairQuota
 from node.exchange.batcher import CertifiedItem
 from node.exchange.release_clock import ReleaseClock
@@ -80,7 +80,7 @@ class ProviderExchange:
 
         A repeatable exchange qualifies even if nothing was sent, unless it was refused.
         """
-        if self.prepared.asked.repeatable:
+        if self.prepared.request.repeatable:
             return self.gate.stopped is None or self.gate.stopped.is_window_expiry
         return self.is_complete and self.prepared.result.count > 1
 
@@ -126,14 +126,14 @@ class ExchangeTable:
 
     def add(self, prepared: PreparedResponse) -> ProviderExchange:
         """Add an exchange whose receipt is about to be submitted, and start its release window."""
-        gate = ReleaseGate(prepared.asked.grant_id, self._clock.monotonic_ms())
+        gate = ReleaseGate(prepared.request.grant_id, self._clock.monotonic_ms())
         exchange = ProviderExchange(prepared, gate, asyncio.get_running_loop().create_future())
-        self._exchanges[prepared.asked.exchange_id] = exchange
+        self._exchanges[prepared.request.exchange_id] = exchange
         return exchange
 
     def open(self, exchange: ProviderExchange, receipt: CertifiedItem) -> None:
         """Allow the release for the rest of its window, now that the receipt is certified."""
-        exchange.gate.height = receipt.place.height
+        exchange.gate.height = receipt.location.height
         exchange.prepared.subjects = None
         exchange.certified.set_result(receipt)
         exchange.state = ExchangeState.OPEN
@@ -170,27 +170,29 @@ class ExchangeTable:
                 self._end(exchange)
 
     def _retain(self, exchange: ProviderExchange) -> None:
-        prepared, request = exchange.prepared, exchange.prepared.asked
+        prepared, request = exchange.prepared, exchange.prepared.request
         exchange.state = ExchangeState.RETAINED
-        self.slots.give_back(request.consumer)
+        self.slots.release(request.consumer)
         if exchange.is_complete:
             self._settle(exchange)
         retain_s = REPEATABLE_S if request.repeatable else self._clock.remaining_s(exchange.gate)
         _set_timer(exchange, retain_s, self._end)
         retained = self._in_memory if prepared.result.is_small else self._in_files
-        for evicted in retained.add(request.exchange_id, request.consumer, prepared.held_bytes):
+        for evicted in retained.add(request.exchange_id, request.consumer, prepared.retained_bytes):
             self._end(self._exchanges[evicted])
 
     def _end(self, exchange: ProviderExchange) -> None:
         if exchange.state is ExchangeState.ENDED:
             return
-        request = exchange.prepared.asked
+        request = exchange.prepared.request
         if exchange.state is not ExchangeState.RETAINED:
-            self.slots.give_back(request.consumer)
+            self.slots.release(request.consumer)
         exchange.state = ExchangeState.ENDED
         if exchange.timer is not None:
             exchange.timer.cancel()
-        exchange.gate.stop(StopReason("release-window-over", "it is kept no longer; ask again"))
+        exchange.gate.stop(
+            StopReason("release-window-expired", "the exchange expired; send a new request")
+        )
         if not exchange.settled:
             self._settle(exchange)
         self._in_memory.remove(request.exchange_id)
@@ -202,13 +204,13 @@ class ExchangeTable:
     def _settle(self, exchange: ProviderExchange) -> None:
         """Count the exchange as served if it is complete. Otherwise void its receipt."""
         exchange.settled = True
-        request, gate = exchange.prepared.asked, exchange.gate
+        request, gate = exchange.prepared.request, exchange.gate
         if exchange.is_complete:
             self.served += 1
             self._vault.end(request.exchange_id)
             return
         assert gate.stopped is not None, "the exchange has ended"
-        delivered_bytes = stepped_bytes(gate.delivered_bytes) if gate.delivered_bytes else 0
+        delivered_bytes = round_up_bytes(gate.delivered_bytes) if gate.delivered_bytes else 0
         record_id = exchange.certified.result().record.record_id
         void = Void(request.exchange_id, record_id, delivered_bytes, gate.stopped.code[:200])
         self._voids.record(request.grant_id, void)

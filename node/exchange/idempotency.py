@@ -1,12 +1,12 @@
-"""Exchanges under an Idempotency-Key: a retry gets the same answer under the same receipt.
+"""Idempotent exchanges: a retry with the same `Idempotency-Key` gets the same data and receipt.
 
-    no entry ─ attempt is durable ─> asked ─ answer is durable ─> answered ─ ten minutes ─> gone
+    no entry ─ attempt stored ─> pending ─ response stored ─> complete ─ ten minutes ─> deleted
 
-A retry joins an exchange that is still running at this node. If there is only the attempt, because
-the node ended or the connection broke, the retry sends the same request to the same node of the
-provider, which keeps the exchange as long (`node.exchange.provider`). If that node has lost it, the
-retry is a new exchange with its own receipt. The provider voids the first receipt unless all data
-had left.
+A retry joins the exchange if it is still running at this node. If only the attempt is stored,
+because the node stopped or the connection was lost, the retry sends the same request to the same
+provider node, which retains the exchange equally long (`node.exchange.provider`). If that node has
+lost it, the retry becomes a new exchange with its own receipt, and the provider voids the first
+receipt unless all data was sent.
 """
 
 import asyncio
@@ -16,13 +16,13 @@ from hashlib import sha256
 import structlog
 
 from contracts.catalogue import QueryRefused
-from contracts.grants import Grant, grant
+from contracts.grants import Grant, get_grant
 from ledger.codec import encode
 from node.errors import Unavailable
-from node.exchange.consumer import Consumer, DataRequest, DataResponse, query_bytes
+from node.exchange.consumer import Consumer, DataRequest, DataResponse, encode_query
 from node.exchange.errors import ExchangeRefused
 from node.exchange.idempotency_store import RETAINED_MS, IdempotencyEntry, IdempotencyStore
-from node.exchange.receipt_lookup import is_void
+from node.exchange.receipt_lookup import is_voided
 from node.exchange.release_fetcher import Attempt
 from node.replica.errors import StoreCorrupt
 from node.runtime.node import Node
@@ -31,157 +31,177 @@ log = structlog.get_logger("concordat.exchange")
 
 
 class IdempotencyConflict(Exception):
-    """The key belongs to another exchange."""
+    """The idempotency key was already used for a different request."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Running:
-    """An exchange that runs now. said: the request's digest. ended: its refusal, None if
-    answered."""
+class _RunningExchange:
+    """An exchange in progress.
 
-    said: bytes
-    ended: asyncio.Future[ExchangeRefused | None]
+    Attributes:
+        outcome: Resolves to the refusal, or to None on success.
+    """
+
+    request_digest: bytes
+    outcome: asyncio.Future[ExchangeRefused | None]
 
 
 class IdempotentExchanges:
-    """A layer above the consumer's gateway that carries out each exchange only once."""
+    """Wraps a `Consumer` so that each exchange runs once per idempotency key."""
 
-    def __init__(self, node: Node, consumer: Consumer, retained: IdempotencyStore) -> None:
+    def __init__(self, node: Node, consumer: Consumer, store: IdempotencyStore) -> None:
         self._node = node
         self._consumer = consumer
-        self._retained = retained
-        self._running: dict[bytes, _Running] = {}
+        self._store = store
+        self._running: dict[bytes, _RunningExchange] = {}
 
     async def close(self) -> None:
-        """Close the store of kept answers."""
-        await self._retained.close()
+        """Close the idempotency store."""
+        await self._store.close()
 
-    async def exchange(self, wanted: DataRequest, key: str, *, timeout_s: float) -> DataResponse:
-        """Get the data under the receipt of the first try.
+    async def exchange(
+        self, data_request: DataRequest, key: str, *, timeout_s: float
+    ) -> DataResponse:
+        """Run an exchange, or return the data and receipt of an earlier attempt with this key.
 
-        Raises ExchangeRefused, IdempotencyConflict.
+        Raises:
+            ExchangeRefused: The exchange was refused or failed.
+            IdempotencyConflict: The key was used for a different request.
         """
-        name = self._retained.name(wanted.actor, key)
-        said = _digest(wanted)
+        name = self._store.derive_name(data_request.actor, key)
+        digest = _digest(data_request)
         while (running := self._running.get(name)) is not None:
-            if running.said != said:
+            if running.request_digest != digest:
                 raise IdempotencyConflict
-            refused = await asyncio.shield(running.ended)
-            if refused is not None:
-                raise ExchangeRefused(refused.code, refused.detail)
-        running = _Running(said, asyncio.get_running_loop().create_future())
+            refusal = await asyncio.shield(running.outcome)
+            if refusal is not None:
+                raise ExchangeRefused(refusal.code, refusal.detail)
+        running = _RunningExchange(digest, asyncio.get_running_loop().create_future())
         self._running[name] = running
-        refused = None
+        refusal = None
         try:
-            return await self._once(name, said, wanted, timeout_s)
+            return await self._run_or_replay(name, digest, data_request, timeout_s)
         except ExchangeRefused as error:
-            refused = error
+            refusal = error
             raise
         finally:
             del self._running[name]
-            running.ended.set_result(refused)
+            running.outcome.set_result(refusal)
 
-    async def _once(
-        self, name: bytes, said: bytes, wanted: DataRequest, timeout_s: float
+    async def _run_or_replay(
+        self, name: bytes, digest: bytes, data_request: DataRequest, timeout_s: float
     ) -> DataResponse:
-        before = await self._retained.find(name)
-        if before is not None:
-            if before.said != said:
+        previous = await self._store.find(name)
+        if previous is not None:
+            if previous.request_digest != digest:
                 raise IdempotencyConflict
-            if before.answer is not None:
-                received = await self._again(name, before, timeout_s)
-                if received is not None:
-                    return received
+            if previous.response is not None:
+                response = await self._replay(name, previous, timeout_s)
+                if response is not None:
+                    return response
             try:
-                return await self._ask(name, before, wanted, timeout_s)
+                return await self._run(name, previous, data_request, timeout_s)
             except ExchangeRefused as error:
                 if error.code != "repeated-exchange":
                     raise
-        return await self._ask(name, said, wanted, timeout_s)
+        return await self._run(name, digest, data_request, timeout_s)
 
-    async def _ask(
-        self, name: bytes, before: IdempotencyEntry | bytes, wanted: DataRequest, timeout_s: float
+    async def _run(
+        self,
+        name: bytes,
+        previous: IdempotencyEntry | bytes,
+        data_request: DataRequest,
+        timeout_s: float,
     ) -> DataResponse:
-        """Request the data. before: the attempt to repeat, or the digest of a new request."""
-        entry = before if isinstance(before, IdempotencyEntry) else None
+        """Run the exchange. `previous` is the entry to retry, or the digest of a new request."""
+        entry = previous if isinstance(previous, IdempotencyEntry) else None
 
-        async def remember(attempt: Attempt) -> None:
+        async def persist(attempt: Attempt) -> None:
             nonlocal entry
-            assert isinstance(before, bytes), "an attempt that is repeated has its node"
-            until_ms = self._node.clock.now_ms() + RETAINED_MS
-            voided = self._grant(attempt.asked.grant_id).voided
-            entry = IdempotencyEntry(wanted.actor, before, until_ms, attempt, voided=voided)
-            await self._retained.begin(name, entry)
+            assert isinstance(previous, bytes), "a retried attempt already has its node"
+            expires_ms = self._node.clock.now_ms() + RETAINED_MS
+            voided = self._get_grant(attempt.request.grant_id).voided
+            entry = IdempotencyEntry(
+                data_request.actor, previous, expires_ms, attempt, voided=voided
+            )
+            await self._store.begin(name, entry)
 
-        received = await self._consumer.exchange(
-            wanted,
+        response = await self._consumer.exchange(
+            data_request,
             timeout_s=timeout_s,
-            remember=remember,
-            before=None if entry is None else entry.attempt,
+            persist=persist,
+            previous=None if entry is None else entry.attempt,
         )
-        assert entry is not None, "what was asked for was remembered before"
+        assert entry is not None, "the attempt was stored before it was sent"
         try:
-            await self._retained.finish(name, entry, received)
-        except Unavailable as error:  # the provider's node has the answer still
-            log.warning("an answer is not kept for retries", error=str(error), remedy=error.remedy)
-        return received
+            await self._store.finish(name, entry, response)
+        except Unavailable as error:  # the provider's node still has the response
+            log.warning("cannot store response for retries", error=str(error), remedy=error.remedy)
+        return response
 
-    async def _again(
+    async def _replay(
         self, name: bytes, entry: IdempotencyEntry, timeout_s: float
     ) -> DataResponse | None:
-        """Return a kept answer, if its grant still stands.
+        """Return the stored response, after checking that its grant is still valid.
 
-        Returns None if it is damaged, or if the provider's node restarted and has voided its
+        Returns None if the response is corrupt, or if the provider's node restarted and voided the
         receipt.
         """
-        answer, asked = entry.answer, entry.attempt.asked
-        assert answer is not None, "it was answered"
-        await self._consumer.check_standing(
-            asked.grant_id, asked.grant_version, timeout_s=timeout_s
+        stored, request = entry.response, entry.attempt.request
+        assert stored is not None, "the entry has a response"
+        await self._consumer.check_grant_valid(
+            request.grant_id, request.grant_version, timeout_s=timeout_s
         )
-        known = self._grant(asked.grant_id)
-        if known.voided != entry.voided and await asyncio.to_thread(
-            is_void,
+        grant_state = self._get_grant(request.grant_id)
+        if grant_state.voided != entry.voided and await asyncio.to_thread(
+            is_voided,
             self._node.store,
-            asked.exchange_id,
-            grant_id=asked.grant_id,
-            receipt_record=answer.receipt_record,
-            since_height=answer.height,
+            request.exchange_id,
+            grant_id=request.grant_id,
+            receipt_record=stored.receipt_record,
+            since_height=stored.height,
         ):
             return None
         try:
-            chunks = (self._retained.chunk(name, number) for number in range(answer.chunks))
-            result = await self._consumer.restored(asked, entry.app, chunks)
+            chunks = (self._store.read_chunk(name, number) for number in range(stored.chunks))
+            result = await self._consumer.restore(request, entry.app, chunks)
         except StoreCorrupt as error:
-            log.warning("an answer cannot be read", error=str(error), remedy=error.remedy)
+            log.warning("cannot read stored response", error=str(error), remedy=error.remedy)
             return None
         self._consumer.acknowledger.acknowledge_stored(
-            entry.attempt, answer.receipt_record, answer.leaf_index, known.request.provider
+            entry.attempt, stored.receipt_record, stored.leaf_index, grant_state.request.provider
         )
         return DataResponse(
-            asked.exchange_id,
+            request.exchange_id,
             result,
-            answer.receipt_record,
-            answer.height,
-            answer.leaf_index,
-            answer.next_offset,
-            asked.grant_id,
-            asked.grant_version,
-            answer.blinding,
-            asked.request_blinding,
+            stored.receipt_record,
+            stored.height,
+            stored.leaf_index,
+            stored.next_offset,
+            request.grant_id,
+            request.grant_version,
+            stored.blinding,
+            request.request_blinding,
         )
 
-    def _grant(self, grant_id: bytes) -> Grant:
-        known = grant(self._node.view(), grant_id)
-        assert known is not None, "nothing is asked for without a grant"
-        return known
+    def _get_grant(self, grant_id: bytes) -> Grant:
+        grant_state = get_grant(self._node.view(), grant_id)
+        assert grant_state is not None, "the grant of an attempt exists"
+        return grant_state
 
 
-def _digest(wanted: DataRequest) -> bytes:
-    """Hash the content of a request, to tell it from others. Raises ExchangeRefused."""
+def _digest(data_request: DataRequest) -> bytes:
+    """Hash a request, to detect reuse of its key. Raise `ExchangeRefused` if it is too long."""
     try:
-        query = query_bytes(wanted.query)
+        query = encode_query(data_request.query)
     except QueryRefused as error:
         raise ExchangeRefused("query-refused", str(error)) from None
-    said = (wanted.grant_id, wanted.purpose, wanted.case, wanted.official, wanted.fields, query)
-    return sha256(encode(said)).digest()
+    content = (
+        data_request.grant_id,
+        data_request.purpose,
+        data_request.case,
+        data_request.official,
+        data_request.fields,
+        query,
+    )
+    return sha256(encode(content)).digest()

@@ -1,26 +1,29 @@
-"""The data with which an auditor opens the commitments of this node's exchanges (`audit.openings`).
+"""Exports the openings with which an auditor verifies this node's commitments (`audit.openings`).
 
-Each request reads the whole vault once. Auditors ask rarely, so the node keeps no index for them.
+Each export scans the whole vault. Exports are rare, so there is no index for them.
 """
 
 from collections.abc import Iterator
 
 from audit.openings import Asked, Opening
-from contracts.catalogue import QueryRefused, SourceField, dataset, named_subjects, parse_query
-from contracts.grants import grant, tags_key
+from contracts.catalogue import QueryRefused, SourceField, get_dataset, named_subjects, parse_query
+from contracts.grants import get_grant, get_subject_tag_key
 from contracts.state import View
 from node.exchange.vault import Entry, ProviderEntry, Vault
 
 
-def openings(
+def export_openings(
     vault: Vault, view: View, *, grant_id: bytes | None, queries: bool
 ) -> Iterator[Opening | None]:
-    """Yield the openings of this node's exchanges as provider, of one grant or of all. Blocks.
+    """Yield the openings of the exchanges that this node served as provider. Blocking.
 
-    Yields None for each exchange that it skips, so that the caller can pause there.
+    Args:
+        grant_id: Only exchanges under this grant, or None for all.
+        queries: Include each request and the tag proofs of the data subjects that it names. This
+            reveals personal identifiers.
 
-    queries: also include the request, and the proofs of the tags of the persons whom it names.
-    These are people's identifiers.
+    Yields:
+        An opening, or None for each skipped exchange, so that the caller can pause there.
     """
     for exchange_id, entry in vault.exchanges():
         if not isinstance(entry, ProviderEntry) or grant_id not in (None, entry.grant_id):
@@ -31,31 +34,31 @@ def openings(
             grant_id=entry.grant_id.hex(),
             tags=[tag.hex() for tag in entry.subject_tags],
             blinding=entry.subjects_blinding.hex(),
-            asked=_asked(vault, view, entry) if queries else None,
+            asked=_open_request(vault, view, entry) if queries else None,
         )
 
 
-def people_named(view: View, entry: Entry) -> frozenset[str]:
-    """Return the identifiers of the people whom an exchange's query names, if it names any."""
-    known = grant(view, entry.grant_id)
-    assert known is not None, "an exchange has its grant"
-    offered = dataset(view, known.request.provider, known.request.dataset)
-    assert offered is not None, "an approved grant has its dataset"
-    fields = [SourceField(name, kind) for name, kind in offered.fields]
+def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
+    """Return the identifiers of the data subjects that an exchange's query names, if any."""
+    grant_state = get_grant(view, entry.grant_id)
+    assert grant_state is not None, "the grant of an exchange exists"
+    dataset_state = get_dataset(view, grant_state.request.provider, grant_state.request.dataset)
+    assert dataset_state is not None, "the dataset of an approved grant exists"
+    fields = [SourceField(name, kind) for name, kind in dataset_state.fields]
     try:
         query = parse_query(entry.query, fields)
     except QueryRefused:
         return frozenset()
-    return named_subjects(query, offered.subject_field) or frozenset()
+    return named_subjects(query, dataset_state.subject_field) or frozenset()
 
 
-def _asked(vault: Vault, view: View, entry: ProviderEntry) -> Asked:
-    key = tags_key(view, entry.grant_id, entry.subjects_epoch)
-    named = sorted(people_named(view, entry))
-    proofs = {each: vault.tag_proof(key, each) for each in named if key}
+def _open_request(vault: Vault, view: View, entry: ProviderEntry) -> Asked:
+    key = get_subject_tag_key(view, entry.grant_id, entry.subjects_epoch)
+    subjects = sorted(queried_subjects(view, entry))
+    proofs = {subject: vault.get_tag_proof(key, subject) for subject in subjects if key}
     return Asked(
         fields=list(entry.fields),
         query=entry.query.decode("utf-8", "replace"),
         request_blinding=entry.request_blinding.hex(),
-        proofs={each: proof.hex() for each, proof in proofs.items() if proof is not None},
+        proofs={subject: proof.hex() for subject, proof in proofs.items() if proof is not None},
     )

@@ -23,8 +23,8 @@ import msgspec
 from contracts.exchanges import (
     ExchangeRequest,
 )
-from contracts.grants import Grant, grant
-from contracts.limits import SMALLEST
+from contracts.grants import Grant, get_grant
+from contracts.limits import EXCHANGE_USAGE_MIN
 from ledger.codec import encode
 from ledger.errors import Malformed
 from node.credentials.record_signer import RecordSigner
@@ -44,7 +44,7 @@ from node.exchange.response_builder import (
     ResponseBuilder,
 )
 from node.exchange.revocations import RevocationSubmitter
-from node.exchange.spool import RESUME, ReleaseHead, Spool
+from node.exchange.spool import RESUME, ReleaseHeader, Spool
 from node.exchange.subject_tags import TagKeys
 from node.exchange.task_set import TaskSet
 from node.exchange.vault import Vault
@@ -93,7 +93,7 @@ class Provider:
             vault=vault,
             revocations=self.revocations.pending,
         )
-        self._preparer = ResponseBuilder(
+        self._builder = ResponseBuilder(
             node=node,
             sources=sources,
             vault=vault,
@@ -113,7 +113,7 @@ class Provider:
             author=author,
             vault=vault,
             table=self._table,
-            preparer=self._preparer,
+            builder=self._builder,
             reservations=self._reservations,
             denials=self._denials,
             clock=self._clock,
@@ -147,12 +147,12 @@ class Provider:
         self._tasks.request_stop()
         starting = [task for _, task in self._starting.values()]
         await asyncio.gather(*starting, return_exceptions=True)
-        self._table.stop_all(StopReason("out-of-service", "the provider's node stops"))
+        self._table.stop_all(StopReason("out-of-service", "the provider's node is stopping"))
         await self._certifier.stop()
         await self._tasks.join()
         await self._denials.stop()
         await self._voids.stop()
-        await self._vault.idle()
+        await self._vault.flush()
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
         """Handle the `exchange` RPC: yield the release for a signed request.
@@ -165,11 +165,11 @@ class Provider:
             RpcError: The request was refused or failed, or the release was stopped.
         """
         if self._tasks.is_stopping:
-            raise RpcError("out-of-service", "the provider's node stops")
+            raise RpcError("out-of-service", "the provider's node is stopping")
         signed, request = self._authorizer.parse(sender, body)
         consumer = request.consumer
-        if not self._table.slots.take(consumer):
-            raise RpcError("busy", f"too many exchanges for {consumer} are under way")
+        if not self._table.slots.acquire(consumer):
+            raise RpcError("busy", f"too many exchanges for {consumer} are in progress")
         is_new = False
         try:
             await self._vault.ready()
@@ -179,7 +179,7 @@ class Provider:
             raise RpcError("disk-unavailable", DISK_UNAVAILABLE) from None
         finally:
             if not is_new:
-                self._table.slots.give_back(consumer)
+                self._table.slots.release(consumer)
         exchange = await (self._start(request) if is_new else self._repeat(request))
         async for part in self._release(exchange, start=0):
             yield part
@@ -205,8 +205,10 @@ class Provider:
         if task is not None and speaks_for_consumer(consumer):
             await asyncio.shield(task)
         exchange = self._table.get(resume.exchange_id)
-        if exchange is None or not speaks_for_consumer(exchange.prepared.asked.consumer):
-            raise RpcError("unknown-exchange", "nothing of it is kept here; ask anew")
+        if exchange is None or not speaks_for_consumer(exchange.prepared.request.consumer):
+            raise RpcError(
+                "unknown-exchange", "this node does not have the exchange; send a new request"
+            )
         async for part in self._release(exchange, start=min(resume.number, exchange.sent)):
             yield part
 
@@ -245,7 +247,7 @@ class Provider:
             raise
         finally:
             if prepared is None:
-                self._table.slots.give_back(request.consumer)
+                self._table.slots.release(request.consumer)
         exchange = self._table.add(prepared)
         self._certifier.submit(exchange)
         return exchange
@@ -259,19 +261,19 @@ class Provider:
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
         try:
-            prepared = await self._preparer.prepare(request, authorized)
+            prepared = await self._builder.prepare(request, authorized)
             refusal = self._reservations.enlarge(
                 self._refresh(authorized), prepared.counts, time_ms=clock.now_ms()
             )
             if refusal is not None:
-                prepared = self._preparer.replace_with_refusal(prepared, refusal)
+                prepared = self._builder.replace_with_refusal(prepared, refusal)
         except BaseException:
-            self._reservations.end(request.grant_id, SMALLEST)
+            self._reservations.end(request.grant_id, EXCHANGE_USAGE_MIN)
             raise
         return prepared
 
     def _refresh(self, stale: Grant) -> Grant:
-        return grant(self._node.executed_view(), stale.grant_id) or stale
+        return get_grant(self._node.executed_view(), stale.grant_id) or stale
 
     async def _repeat(self, request: ExchangeRequest) -> ProviderExchange:
         """Open a new release window for an exchange that is requested again.
@@ -281,20 +283,22 @@ class Provider:
         """
         task = self._table.repeatable.get(request.exchange_id)
         if task is None:
-            raise RpcError("repeated-exchange", "this exchange was asked for before; ask anew")
+            raise RpcError(
+                "repeated-exchange", "this exchange id was already used; send a new request"
+            )
         exchange = await asyncio.shield(task)
-        original = exchange.prepared.asked
+        original = exchange.prepared.request
         if msgspec.structs.replace(original, created_ms=request.created_ms) != request:
-            raise RpcError("repeated-exchange", "its id stands for another request")
+            raise RpcError("repeated-exchange", "this exchange id belongs to a different request")
         await wait_for_receipt(exchange)
         start_ms = self._clock.monotonic_ms()
         if await self._node.read_barrier(timeout_s=CATCH_UP_S) is None:
-            raise RpcError("not-certified", "no majority confirms what this node knows")
-        current = grant(self._node.executed_view(), request.grant_id)
+            raise RpcError("not-certified", "no majority confirmed that this node is up to date")
+        current = get_grant(self._node.executed_view(), request.grant_id)
         if current is None or current.version != request.grant_version:
-            raise RpcError("other-version", "another version of the grant is in force by now")
+            raise RpcError("version-mismatch", "the grant has a newer version")
         if self._table.repeatable.get(request.exchange_id) is not task:
-            raise RpcError("repeated-exchange", "this exchange is over; ask anew")
+            raise RpcError("repeated-exchange", "this exchange has ended; send a new request")
         previous = exchange.gate
         if previous.stopped is not None and not previous.stopped.is_window_expiry:
             raise RpcError(previous.stopped.code, previous.stopped.detail)
@@ -312,13 +316,13 @@ class Provider:
         receipt = await wait_for_receipt(exchange)
         prepared, result = exchange.prepared, exchange.prepared.result
         header = encode(
-            ReleaseHead(
+            ReleaseHeader(
                 receipt.record.record_id,
                 exchange.item,
                 prepared.blinding,
                 tuple(result.hashes),
                 prepared.next_offset,
-                prepared.shown,
+                prepared.subject_proofs,
             )
         )
         yield partial(self._pass_gate, exchange, start, header)

@@ -58,19 +58,23 @@ class ReceiptCertifier:
         author: RecordSigner,
         vault: Vault,
         table: ExchangeTable,
-        preparer: ResponseBuilder,
+        builder: ResponseBuilder,
         reservations: Reservations,
         denials: DenialRecorder,
         clock: ReleaseClock,
     ) -> None:
         self._vault = vault
         self._table = table
-        self._preparer = preparer
+        self._builder = builder
         self._reservations = reservations
         self._denials = denials
         self._clock = clock
         self._batcher = Batcher(
-            "exchange.receipts", node=node, author=author, keep=vault.begin, pause_s=self._delay_s
+            "exchange.receipts",
+            node=node,
+            author=author,
+            persist=vault.begin,
+            delay_s=self._delay_s,
         )
         self.preparing = 0
 
@@ -87,7 +91,7 @@ class ReceiptCertifier:
         """Queue the receipt of an exchange. `wait_for_receipt` returns the outcome."""
         prepared = exchange.prepared
         exchange.item = encode(prepared.receipt)
-        vault_entry, prepared.begun = prepared.begun, None
+        vault_entry, prepared.vault_entry = prepared.vault_entry, None
         if prepared.denied is not None:
             exchange.gate.stop(StopReason(prepared.denied.code, prepared.denied.detail))
 
@@ -96,14 +100,14 @@ class ReceiptCertifier:
             return None if waited_ms <= 1_000 * TIMEOUT_S else TIMED_OUT
 
         self._batcher.add(
-            prepared.asked.grant_id,
+            prepared.request.grant_id,
             exchange.item,
             rows=prepared.receipt.rows,
             size_bytes=prepared.receipt.size_bytes,
-            right=prepared.right,
-            begun=vault_entry,
-            leaving=check_timeout,
-            pause_s=None if self.preparing else self._delay_s() / IDLE_DELAY_DIVISOR,
+            terms=prepared.terms,
+            vault_entry=vault_entry,
+            precheck=check_timeout,
+            delay_s=None if self.preparing else self._delay_s() / IDLE_DELAY_DIVISOR,
         ).add_done_callback(lambda done: self._handle_outcome(exchange, done.result()))
 
     async def stop(self) -> None:
@@ -116,7 +120,7 @@ class ReceiptCertifier:
     def _handle_outcome(self, exchange: ProviderExchange, outcome: Outcome) -> None:
         if self._resubmit_as_refusal(exchange, outcome):
             return
-        prepared, request = exchange.prepared, exchange.prepared.asked
+        prepared, request = exchange.prepared, exchange.prepared.request
         if isinstance(outcome, CertifiedItem):
             self._reservations.end(request.grant_id, Counts())
             if prepared.denied is not None:
@@ -151,11 +155,13 @@ class ReceiptCertifier:
             return False
         refusal = Refusal(outcome.code, outcome.detail)
         try:
-            exchange.prepared = self._preparer.replace_with_refusal(prepared, refusal)
+            exchange.prepared = self._builder.replace_with_refusal(prepared, refusal)
         except RpcError as error:
-            log.error("a refusal has no receipt", code=error.code, detail=error.detail)
+            log.error(
+                "cannot prepare a receipt for a refusal", code=error.code, detail=error.detail
+            )
             return False
-        self._reservations.reduce(prepared.known.grant_id, prepared.counts)
+        self._reservations.reduce(prepared.grant.grant_id, prepared.counts)
         self.submit(exchange)
         return True
 

@@ -30,72 +30,70 @@ from ledger.errors import Malformed
 from ledger.records import Record, RecordLeaf, parse_leaf, record_of_leaf
 from ledger.store_keys import RecordLocation, find_record, read_leaf
 from ledger.types import LeafIndex
-from node.exchange.vault import Unfinished
+from node.exchange.vault import UnfinishedExchange
 from node.replica import ports
 from node.runtime.node import Node
 
-LINES_REMEMBERED_MAX = 8
-"""Limit of the records whose lines `ReceiptLineCache` caches, for exchanges that ask about them
-together.
-"""
+CACHED_RECORDS_MAX = 8
+"""Maximum number of records in a `ReceiptLineCache`."""
 
-_HALVES = ("exchange.receipts", "exchange.acknowledgements", "exchange.voids")
+_ITEM_RECORD_KINDS = ("exchange.receipts", "exchange.acknowledgements", "exchange.voids")
 
 
-async def certified_place(
+async def wait_until_certified(
     node: Node, record_id: bytes, *, timeout_s: float
 ) -> RecordLocation | None:
-    """Wait until a record is certified here. Returns its place, or None if it takes longer."""
-    place = find_record(node.store.get, record_id)
-    if place is not None and place.height <= node.events.certified_height:
-        return place  # as usual, and then a timer would take longer than the rest
+    """Wait until a record is certified at this node. Return its location, or None on timeout."""
+    location = find_record(node.store.get, record_id)
+    if location is not None and location.height <= node.events.certified_height:
+        return location  # fast path: avoids the cost of a timer
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             async for height in node.events.heights(-1, certified=True):
-                place = find_record(node.store.get, record_id)
-                if place is not None and place.height <= height:
-                    return place
+                location = find_record(node.store.get, record_id)
+                if location is not None and location.height <= height:
+                    return location
     return None
 
 
-def items_at(
+def read_items(
     node: Node, index: int, *, kind: str, department: str
 ) -> Iterator[tuple[ReceiptLine | Line, Item]]:
-    """Yield lines and items of a record, if it is of this kind and department."""
-    for line, data in _items_at(node, index, kind=kind, department=department):
+    """Yield each item of the record at a leaf index with its line, if kind and department match."""
+    for line, data in _read_raw_items(node, index, kind=kind, department=department):
         with contextlib.suppress(Malformed):
             yield line, parse_item(data)
 
 
 class ReceiptLineCache:
-    """A cache of the lines of records of one kind, by item.
+    """LRU cache that maps the items of recent records of one kind to their lines.
 
-    Exchanges whose receipts share a record ask about it one after the other, so each record is
-    parsed once. Executed leaves and their attachments never change.
+    Exchanges whose receipts share a record look it up in quick succession, so it is parsed only
+    once. Executed leaves and their attachments never change, so entries need no invalidation.
     """
 
     def __init__(self, node: Node, *, kind: str) -> None:
         self._node = node
         self._kind = kind
-        self._known: LRUCache[tuple[int, str], dict[tuple[bytes, bytes], ReceiptLine | Line]]
-        self._known = LRUCache(LINES_REMEMBERED_MAX)
+        self._cache: LRUCache[tuple[int, str], dict[tuple[bytes, bytes], ReceiptLine | Line]]
+        self._cache = LRUCache(CACHED_RECORDS_MAX)
 
-    def line(
+    def find_line(
         self, index: int, item: bytes, *, department: str, grant_id: bytes
     ) -> ReceiptLine | Line | None:
-        """Return the grant's line with exactly this item in the record at a leaf index.
+        """Return the grant's line that contains exactly this item, in the record at a leaf index.
 
-        Returns None if there is none, or if the record is not of this department or kind.
+        Returns None if there is no such line, or if the record has another department or kind.
         """
-        known = self._known.get((index, department))
-        if known is None:
-            found = _items_at(self._node, index, kind=self._kind, department=department)
-            known = {(line.grant_id, data): line for line, data in found}
-            self._known[index, department] = known
-        return known.get((grant_id, item))
+        lines = self._cache.get((index, department))
+        if lines is None:
+            items = _read_raw_items(self._node, index, kind=self._kind, department=department)
+            lines = {(line.grant_id, data): line for line, data in items}
+            self._cache[index, department] = lines
+        return lines.get((grant_id, item))
 
 
-def _items_at(
+def _read_raw_items(
     node: Node, index: int, *, kind: str, department: str
 ) -> Iterator[tuple[ReceiptLine | Line, bytes]]:
     record = parse_leaf(read_leaf(node.store.get, index))
@@ -113,20 +111,17 @@ def _lines_with_items(
             yield line, data
 
 
-def record_of(
+def find_item_record(
     reader: ports.StoreReader, item: Item, *, grant_id: bytes, department: str, since_height: int
 ) -> bytes | None:
-    """Find this department's record that holds the item under a grant, after a height. Blocks.
-
-    Returns None if there is none.
-    """
-    for record, found in _items_since(reader, since_height, {item.exchange_id: grant_id}):
-        if found == item and record.header.department == department:
+    """Return the id of the department's record with this item after a height, or None. Blocking."""
+    for record, candidate in _items_since(reader, since_height, {item.exchange_id: grant_id}):
+        if candidate == item and record.header.department == department:
             return record.record_id
     return None
 
 
-def is_void(
+def is_voided(
     reader: ports.StoreReader,
     exchange_id: bytes,
     *,
@@ -134,63 +129,69 @@ def is_void(
     receipt_record: bytes,
     since_height: int,
 ) -> bool:
-    """Return True if a grant's receipt was voided after a height. Blocks."""
+    """Return True if a receipt was voided after a height. Blocking."""
     return any(
         isinstance(item, Void) and item.receipt_record == receipt_record
         for _, item in _items_since(reader, since_height, {exchange_id: grant_id})
     )
 
 
-class JudgedExchanges(NamedTuple):
-    """The state of interrupted exchanges. to_void: the record of the receipt by exchange id, if it
-    is neither acknowledged nor voided. unseen: exchanges without a receipt so far."""
+class RecoveryPlan(NamedTuple):
+    """What recovery has to do about interrupted exchanges.
+
+    Attributes:
+        to_void: Receipts that are neither acknowledged nor voided: record id by exchange id.
+        without_receipt: Ids of the exchanges that have no receipt so far.
+    """
 
     to_void: dict[bytes, bytes]
-    unseen: tuple[bytes, ...]
+    without_receipt: tuple[bytes, ...]
 
 
-def judged(
-    reader: ports.StoreReader, unfinished: Mapping[bytes, Unfinished], *, department: str
-) -> JudgedExchanges:
-    """Find out from this node's ledger how exchanges stand whose provider's node ended meanwhile.
+def plan_recovery(
+    reader: ports.StoreReader, unfinished: Mapping[bytes, UnfinishedExchange], *, department: str
+) -> RecoveryPlan:
+    """Look up in the local ledger the exchanges that a provider's shutdown interrupted.
 
-    A restart closes every release window (promise P2). So the node searches for each exchange from
-    the height at which it was prepared:
+    A restart closes every release window (promise P2). Each exchange is searched for from the
+    height at which it was prepared, with one of these results:
 
-    - There is no receipt. The record may be under way, or in a block that this node lacks still.
-    - The consumer has acknowledged it. The data arrived.
-    - It was voided before. Nothing is left to do.
-    - Otherwise the node has to void the receipt.
+    - No receipt: its record may be in flight, or in a block that this node does not have yet.
+    - Acknowledged by the consumer: the data was delivered.
+    - Already voided: there is nothing to do.
+    - Otherwise, the node has to void the receipt.
     """
     if not unfinished:
-        return JudgedExchanges({}, ())
-    since = min(each.since_height for each in unfinished.values())
-    found: dict[bytes, bytes] = {}
+        return RecoveryPlan({}, ())
+    since_height = min(each.since_height for each in unfinished.values())
+    to_void: dict[bytes, bytes] = {}
     seen: set[bytes] = set()
-    wanted = {exchange_id: each.grant_id for exchange_id, each in unfinished.items()}
-    for record, item in _items_since(reader, since, wanted):
+    grant_by_exchange = {exchange_id: each.grant_id for exchange_id, each in unfinished.items()}
+    for record, item in _items_since(reader, since_height, grant_by_exchange):
         if isinstance(item, Receipt) and record.header.department == department:
-            found[item.exchange_id] = record.record_id
+            to_void[item.exchange_id] = record.record_id
             seen.add(item.exchange_id)
         elif isinstance(item, Acknowledgement):
-            if found.get(item.exchange_id) == item.receipt_record:
-                del found[item.exchange_id]
+            if to_void.get(item.exchange_id) == item.receipt_record:
+                del to_void[item.exchange_id]
         elif isinstance(item, Void) and record.header.department == department:
-            found.pop(item.exchange_id, None)
-    return JudgedExchanges(found, tuple(each for each in unfinished if each not in seen))
+            to_void.pop(item.exchange_id, None)
+    return RecoveryPlan(to_void, tuple(each for each in unfinished if each not in seen))
 
 
 def _items_since(
-    reader: ports.StoreReader, height: int, wanted: Mapping[bytes, bytes]
+    reader: ports.StoreReader, height: int, grant_by_exchange: Mapping[bytes, bytes]
 ) -> Iterator[tuple[Record, Item]]:
-    """Yield the items of exchanges after a height, in order, each with its record.
+    """Yield the items of the given exchanges after a height, in order, each with its record.
 
-    wanted: the grant of each exchange. A record's department is a party to that grant. Others write
-    most of the ledger, so a leaf is parsed only if a wanted grant is in it, and an item only if it
-    has a wanted exchange.
+    A yielded record always comes from a party to the grant. Most of the ledger is unrelated, so a
+    leaf is parsed only if it contains one of the grant ids, and an item only if its id matches.
+
+    Args:
+        grant_by_exchange: The grant id of each exchange to search for.
     """
     start = store_keys.find_header(reader.get, height) or 0
-    grants = sorted(set(wanted.values()))
+    grants = sorted(set(grant_by_exchange.values()))
     for key, leaf in reader.scan(store_keys.leaf_key(LeafIndex(start)), b"m"):
         if not any(grant_id in leaf for grant_id in grants):
             continue
@@ -198,10 +199,10 @@ def _items_since(
         if not isinstance(parsed, RecordLeaf):
             continue
         record = record_of_leaf(parsed, leaf)
-        if record.header.kind not in _HALVES:
+        if record.header.kind not in _ITEM_RECORD_KINDS:
             continue
         attached = reader.get(store_keys.attached_key(LeafIndex(store_keys.read_number(key[1:]))))
         for line, data in () if attached is None else _lines_with_items(record, attached):
-            if wanted.get(data[EXCHANGE_ID]) == line.grant_id:
+            if grant_by_exchange.get(data[EXCHANGE_ID]) == line.grant_id:
                 with contextlib.suppress(Malformed):
                     yield record, parse_item(data)

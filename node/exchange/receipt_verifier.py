@@ -5,31 +5,31 @@ The receipt is read from the consumer's own copy of the ledger, so the provider 
 
 import json
 
-from contracts.catalogue import dataset, named_subjects
+from contracts.catalogue import get_dataset, named_subjects
 from contracts.exchanges import (
     ExchangeRequest,
     Receipt,
     ReceiptLine,
-    opens,
     parse_item,
     request_commitment,
     subjects_root,
+    verify_opening,
 )
-from contracts.grants import Grant, tags_key
-from contracts.limits import stepped, stepped_bytes
+from contracts.grants import Grant, get_subject_tag_key
+from contracts.limits import round_up_bytes, round_up_count
 from ledger.errors import Malformed
 from ledger.tree import root_of
 from node.exchange.errors import ExchangeRefused
-from node.exchange.receipt_lookup import ReceiptLineCache, certified_place
-from node.exchange.response_builder import query_of
+from node.exchange.receipt_lookup import ReceiptLineCache, wait_until_certified
+from node.exchange.response_builder import parse_request_query
 from node.exchange.spool import (
-    ANSWER,
+    CHUNK,
     Chunk,
-    ReleaseHead,
+    ReleaseHeader,
     SpooledResult,
-    rows_fault,
+    find_chunk_error,
 )
-from node.exchange.subject_tags import CheckedTags
+from node.exchange.subject_tags import TagVerifier
 from node.runtime.node import Node
 
 
@@ -39,127 +39,138 @@ class ReceiptVerifier:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._lines = ReceiptLineCache(node, kind="exchange.receipts")
-        self._tags = CheckedTags()
+        self._tags = TagVerifier()
 
     async def verify(
         self,
-        asked: ExchangeRequest,
-        known: Grant,
-        head: ReleaseHead,
+        request: ExchangeRequest,
+        grant_state: Grant,
+        header: ReleaseHeader,
         timeout_s: float,
     ) -> tuple[Receipt, int, int]:
-        """Check the announced chunks against the certified receipt (promise P1) and the grant.
+        """Verify a release header against the certified receipt (promise P1) and the grant.
 
-        An honest provider has refused, and recorded, every request beyond the grant. Returns the
-        receipt, its height and leaf index.
+        An honest provider would have refused, and recorded, any request that exceeds the grant.
+
+        Returns:
+            The receipt, its block height and its leaf index.
+
+        Raises:
+            ExchangeRefused: The receipt is missing or does not match, or a field is not granted.
         """
-        extra = sorted(set(asked.fields) - set(known.request.fields))
-        if extra:
-            raise ExchangeRefused("not-granted-field", ", ".join(extra))
-        place = await certified_place(self._node, head.receipt_record, timeout_s=timeout_s)
-        if place is None:
+        ungranted = sorted(set(request.fields) - set(grant_state.request.fields))
+        if ungranted:
+            raise ExchangeRefused("field-not-granted", ", ".join(ungranted))
+        location = await wait_until_certified(
+            self._node, header.receipt_record, timeout_s=timeout_s
+        )
+        if location is None:
             raise ExchangeRefused("receipt-missing", "the receipt is not certified at this node")
-        receipt, epoch = self._find_receipt(asked, known, head, place.leaf_index)
+        receipt, epoch = self._find_receipt(request, grant_state, header, location.leaf_index)
         ledger_id = self._node.ledger_id
-        request = request_commitment(ledger_id, asked)
-        named = (receipt.request, receipt.case, receipt.actor)
-        if named != (request, asked.case, asked.actor):
-            raise ExchangeRefused("receipt-mismatch", "the receipt is of another request")
-        if not opens(
+        expected_commitment = request_commitment(ledger_id, request)
+        commitments = (receipt.request, receipt.case, receipt.actor)
+        if commitments != (expected_commitment, request.case, request.actor):
+            raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another request")
+        if not verify_opening(
             receipt.response,
             ledger_id,
             role="response",
-            blinding=head.response_blinding,
-            content=root_of(head.hashes),
+            blinding=header.response_blinding,
+            content=root_of(header.hashes),
         ):
-            raise ExchangeRefused("receipt-mismatch", "the content is not what was receipted")
-        if not await self._has_expected_subjects(asked, known, head, receipt, epoch):
-            why = "the receipt is not about the people whom the query names"
-            raise ExchangeRefused("receipt-mismatch", why)
-        return receipt, place.height, place.leaf_index
+            raise ExchangeRefused("receipt-mismatch", "the content does not match the receipt")
+        if not await self._has_expected_subjects(request, grant_state, header, receipt, epoch):
+            detail = "the receipt's data subjects differ from those in the query"
+            raise ExchangeRefused("receipt-mismatch", detail)
+        return receipt, location.height, location.leaf_index
 
     async def _has_expected_subjects(
         self,
-        asked: ExchangeRequest,
-        known: Grant,
-        head: ReleaseHead,
+        request: ExchangeRequest,
+        grant_state: Grant,
+        header: ReleaseHeader,
         receipt: Receipt,
         epoch: int,
     ) -> bool:
-        """Return True if the receipt's tags are those of exactly the people whom the query names.
+        """Return True if the receipt has the tags of exactly the data subjects in the query.
 
-        It is also True if the query names nobody. epoch: of the tags' key.
+        Also True if the query names no subjects. `epoch` is that of the tag key.
         """
         view = self._node.executed_view()
-        offered = dataset(view, known.request.provider, known.request.dataset)
-        if offered is None or offered.subject_field is None:
+        dataset_state = get_dataset(view, grant_state.request.provider, grant_state.request.dataset)
+        if dataset_state is None or dataset_state.subject_field is None:
             return True
-        people = named_subjects(query_of(asked, known, offered), offered.subject_field)
-        if people is None:
+        subjects = named_subjects(
+            parse_request_query(request, grant_state, dataset_state), dataset_state.subject_field
+        )
+        if subjects is None:
             return True
-        key, shown = tags_key(view, asked.grant_id, epoch), head.subjects
-        count = stepped(len(people))
-        if key is None or shown is None or receipt.subjects != count:
+        key, proofs = get_subject_tag_key(view, request.grant_id, epoch), header.subjects
+        count = round_up_count(len(subjects))
+        if key is None or proofs is None or receipt.subjects != count:
             return False
-        tags = await self._tags.of(key, asked.grant_id, sorted(people), shown.proofs)
+        tags = await self._tags.verify(key, request.grant_id, sorted(subjects), proofs.proofs)
         if tags is None:
             return False
-        root = subjects_root(self._node.ledger_id, shown.blinding, tags, count=count)
+        root = subjects_root(self._node.ledger_id, proofs.blinding, tags, count=count)
         return root == receipt.subjects_root
 
     def _find_receipt(
-        self, asked: ExchangeRequest, known: Grant, head: ReleaseHead, index: int
+        self, request: ExchangeRequest, grant_state: Grant, header: ReleaseHeader, index: int
     ) -> tuple[Receipt, int]:
-        """Find the receipt item in its record's attachment, under this grant's line.
-
-        Returns it with the epoch of its subject tags.
-        """
-        line = self._lines.line(
-            index, head.item, department=known.request.provider, grant_id=asked.grant_id
+        """Return the receipt from the grant's line of its record, and the epoch of its tags."""
+        line = self._lines.find_line(
+            index, header.item, department=grant_state.request.provider, grant_id=request.grant_id
         )
         if line is not None:
             assert isinstance(line, ReceiptLine), "a receipt's line"
-            right = (line.version, line.purpose)
-            wanted = (asked.grant_version, asked.purpose)
+            terms = (line.version, line.purpose)
+            expected_terms = (request.grant_version, request.purpose)
             try:
-                item = parse_item(head.item)
+                item = parse_item(header.item)
             except Malformed as error:
-                raise ExchangeRefused("malformed-answer", str(error)) from None
-            if not isinstance(item, Receipt) or item.exchange_id != asked.exchange_id:
-                raise ExchangeRefused("receipt-mismatch", "the receipt is of another exchange")
-            if right == wanted:
+                raise ExchangeRefused("malformed-response", str(error)) from None
+            if not isinstance(item, Receipt) or item.exchange_id != request.exchange_id:
+                raise ExchangeRefused("receipt-mismatch", "the receipt belongs to another exchange")
+            if terms == expected_terms:
                 return item, line.subjects_epoch
-        raise ExchangeRefused("receipt-mismatch", "the record named holds no such receipt")
+        raise ExchangeRefused("receipt-mismatch", "the specified record contains no such receipt")
 
 
 def verify_content(
-    asked: ExchangeRequest, receipt: Receipt, result: SpooledResult, next_offset: int | None
+    request: ExchangeRequest, receipt: Receipt, result: SpooledResult, next_offset: int | None
 ) -> Chunk | None:
-    """Check the fields of each chunk, all rows and bytes against the receipt, and that the next
-    window begins behind these rows. Else an app could read the same window for ever.
+    """Verify the fields of each chunk, the totals against the receipt, and `next_offset`.
 
-    Returns the answer of a small result with one chunk. Blocks unless the result is small. Raises
-    ExchangeRefused.
+    The next window must start right after these rows, or an application could read the same window
+    forever. Blocking unless the result is small.
+
+    Returns:
+        The decoded chunk if the result is small and has only one, otherwise None.
+
+    Raises:
+        ExchangeRefused: The content is malformed or does not match.
     """
-    answer = None
+    chunk = None
     rows = size = 0
     for number in range(result.count):
         content = result.chunk(number)
         try:
-            answer = ANSWER.decode(content)
+            chunk = CHUNK.decode(content)
         except Malformed as error:
-            raise ExchangeRefused("malformed-answer", str(error)) from None
-        if answer.fields != asked.fields:
-            raise ExchangeRefused("receipt-mismatch", "the fields are not those asked for")
-        fault = rows_fault(answer)
-        if fault is not None:
-            raise ExchangeRefused("malformed-answer", fault)
-        rows += len(answer.rows)
+            raise ExchangeRefused("malformed-response", str(error)) from None
+        if chunk.fields != request.fields:
+            raise ExchangeRefused("receipt-mismatch", "the fields differ from those requested")
+        problem = find_chunk_error(chunk)
+        if problem is not None:
+            raise ExchangeRefused("malformed-response", problem)
+        rows += len(chunk.rows)
         size += len(content)
-    if (stepped(rows), stepped_bytes(size)) != (receipt.rows, receipt.size_bytes):
+    if (round_up_count(rows), round_up_bytes(size)) != (receipt.rows, receipt.size_bytes):
         raise ExchangeRefused("receipt-mismatch", "rows or bytes differ from the receipt")
     if next_offset is not None:
-        offset = json.loads(asked.query).get("offset") or 0
+        offset = json.loads(request.query).get("offset") or 0
         if not rows or next_offset != offset + rows:
-            raise ExchangeRefused("malformed-answer", "the next window does not follow this one")
-    return answer if result.count == 1 and result.is_small else None
+            raise ExchangeRefused("malformed-response", "the next window does not follow this one")
+    return chunk if result.count == 1 and result.is_small else None

@@ -2,7 +2,7 @@
 
 import time
 
-from contracts.consortium import setting
+from contracts.consortium import get_setting
 from node.exchange.release_gate import GateContext, ReleaseGate
 from node.runtime.node import Node
 
@@ -26,7 +26,7 @@ class ReleaseClock:
 
     def remaining_s(self, gate: ReleaseGate) -> float:
         """Return the seconds until the gate's window expires; negative if it has expired."""
-        window_ms = setting(self._node.executed_view(), "release-window-ms")
+        window_ms = get_setting(self._node.executed_view(), "release-window-ms")
         return (window_ms - (self.monotonic_ms() - gate.submitted_ms)) / 1000
 
     def context(self) -> GateContext:

@@ -6,7 +6,7 @@ from contextlib import aclosing
 
 import msgspec
 
-from contracts.consortium import member, serving, setting
+from contracts.consortium import get_member, get_serving_department, get_setting
 from contracts.exchanges import (
     ExchangeRequest,
     SignedRequest,
@@ -18,92 +18,103 @@ from ledger.statements import exchange_request_statement
 from node.credentials.record_signer import RecordSigner
 from node.exchange.errors import ExchangeRefused
 from node.exchange.spool import (
-    RELEASE_HEAD,
-    ReleaseHead,
+    RELEASE_HEADER,
+    ReleaseHeader,
     Resume,
     SpooledResult,
-    fits,
+    matches_hash,
 )
 from node.peers.rpc import PeerUnavailable, RpcError, method_at
 from node.runtime.node import Node
 
 RESUMPTIONS_MAX = 20
-"""Limit of the attempts to continue one broken release."""
+"""Maximum number of attempts to resume one interrupted release."""
 
-RESUME_PAUSE_S = 0.1
+RESUME_DELAY_S = 0.1
 
 
 class Attempt(msgspec.Struct):
-    """A begun exchange, with everything that is needed to request the same one again.
+    """A started exchange, with everything needed to send the same request again.
 
-    case_blinding, actor_blinding: open the commitments to the case and to the actor. since_height:
-    the ledger's height at the beginning. node_id: the provider's node that may have the request,
-    None before one was reached.
+    Attributes:
+        case_blinding: Opens the commitment to the case.
+        actor_blinding: Opens the commitment to the actor.
+        since_height: Ledger height when the exchange started.
+        node_id: The provider node that may have received the request; None until one is reached.
     """
 
-    asked: ExchangeRequest
+    request: ExchangeRequest
     case_blinding: bytes
     actor_blinding: bytes
     since_height: int
     node_id: bytes | None = None
 
 
-Remember = Callable[[Attempt], Awaitable[None]]
-"""Writes an attempt to disk before the provider's node receives it. Raises Unavailable."""
+PersistAttempt = Callable[[Attempt], Awaitable[None]]
+"""Persists an attempt before it is sent to the provider. May raise `Unavailable`."""
 
 
 class IncomingTransfer:
-    """A release that is arriving over one or more connections. head: its first chunk, once
-    received. heard: time of the last chunk by the loop's clock. until_s: by the same clock, when
-    the last chunk has to be there.
+    """A release that is being received, over one or more connections.
 
-    Each chunk is compared with its hash in the head before it is spooled. So a missing, moved or
-    changed chunk ends the exchange at once.
+    Each chunk is checked against its hash in the header before it is spooled, so a missing,
+    reordered or modified chunk aborts the exchange immediately.
+
+    Attributes:
+        header: The release header, once received.
+        last_activity_s: Event loop time of the latest chunk or connection attempt.
+        deadline_s: Event loop time by which the last chunk must arrive.
     """
 
     def __init__(self, result: SpooledResult) -> None:
         self.result = result
-        self.head: ReleaseHead | None = None
-        self._head_bytes = b""
-        self.heard = 0.0
-        self.until_s = 0.0
+        self.header: ReleaseHeader | None = None
+        self._header_bytes = b""
+        self.last_activity_s = 0.0
+        self.deadline_s = 0.0
 
-    async def take(self, chunks: AsyncGenerator[bytes, None]) -> None:
-        """Receive chunks over one connection. Raises ExchangeRefused, RpcError, PeerUnavailable."""
-        first = True
-        async with aclosing(chunks):  # else the line stays blocked after an error
+    async def receive(self, chunks: AsyncGenerator[bytes, None]) -> None:
+        """Receive chunks over one connection.
+
+        Raises:
+            ExchangeRefused: A chunk is invalid, or the deadline has passed.
+            RpcError: The provider returned an error.
+            PeerUnavailable: The connection was lost.
+        """
+        is_header = True
+        async with aclosing(chunks):  # otherwise an error leaves the connection blocked
             async for chunk in chunks:
-                self.heard = asyncio.get_running_loop().time()
-                if self.heard > self.until_s:
-                    raise ExchangeRefused("provider-unavailable", "it sends for longer than it may")
-                if first:
-                    self._begin(chunk)
-                    first = False
+                self.last_activity_s = asyncio.get_running_loop().time()
+                if self.last_activity_s > self.deadline_s:
+                    raise ExchangeRefused("provider-unavailable", "the release took too long")
+                if is_header:
+                    self._accept_header(chunk)
+                    is_header = False
                     continue
-                assert self.head is not None, "the head came first"
-                if not fits(chunk, self.result.count, self.head.hashes):
-                    raise ExchangeRefused("receipt-mismatch", "a chunk is not the one announced")
+                assert self.header is not None, "the header arrives first"
+                if not matches_hash(chunk, self.result.count, self.header.hashes):
+                    raise ExchangeRefused("receipt-mismatch", "a chunk does not match its hash")
                 self.result.add(chunk)
 
-    def _begin(self, head: bytes) -> None:
-        if self.head is not None:
-            if head != self._head_bytes:
-                raise ExchangeRefused("receipt-mismatch", "the release went on as another one")
+    def _accept_header(self, header: bytes) -> None:
+        if self.header is not None:
+            if header != self._header_bytes:
+                raise ExchangeRefused("receipt-mismatch", "the resumed release has another header")
             return
         try:
-            self.head = RELEASE_HEAD.decode(head)
+            self.header = RELEASE_HEADER.decode(header)
         except Malformed as error:
-            raise ExchangeRefused("malformed-answer", str(error)) from None
-        self._head_bytes = head
+            raise ExchangeRefused("malformed-response", str(error)) from None
+        self._header_bytes = header
 
-    def whole(self) -> ReleaseHead:
-        """Return the head, once all chunks that it announces are there. Raises ExchangeRefused."""
-        if self.head is None:
-            raise ExchangeRefused("malformed-answer", "the provider sent nothing")
-        if self.result.count != len(self.head.hashes):
+    def finish(self) -> ReleaseHeader:
+        """Finish the result and return the header. Raise `ExchangeRefused` if it is incomplete."""
+        if self.header is None:
+            raise ExchangeRefused("malformed-response", "the provider sent nothing")
+        if self.result.count != len(self.header.hashes):
             raise ExchangeRefused("receipt-mismatch", "the release ended early")
         self.result.finish()
-        return self.head
+        return self.header
 
 
 class ReleaseFetcher:
@@ -116,34 +127,33 @@ class ReleaseFetcher:
     async def fetch(
         self,
         attempt: Attempt,
-        known: Grant,
+        grant_state: Grant,
         result: SpooledResult,
         timeout_s: float,
-        remember: Remember | None,
-    ) -> ReleaseHead:
-        """Receive the release from the first of the provider's nodes that is reachable.
+        persist: PersistAttempt | None,
+    ) -> ReleaseHeader:
+        """Receive the release from the first reachable provider node, and return its header.
 
-        Once a node may have the request, no other is asked, because that would make a second
-        receipt. If the connection breaks, the same release continues with the next chunk. Returns
-        the head.
+        Once a node may have received the request there is no failover, because another node would
+        issue a second receipt. After a lost connection, the release resumes at the next chunk.
         """
-        provider = known.request.provider
+        provider = grant_state.request.provider
         view = self._node.executed_view()
-        served_by = member(view, serving(view, provider))
-        assert served_by is not None, "a grant's provider is a member"
+        serving_member = get_member(view, get_serving_department(view, provider))
+        assert serving_member is not None, "a grant's provider is a member"
         network = self._node.network
         assert network is not None
         transfer = IncomingTransfer(result)
         failure: Exception | None = None
-        nodes = served_by.nodes if attempt.node_id is None else (attempt.node_id,)
+        nodes = serving_member.nodes if attempt.node_id is None else (attempt.node_id,)
         for node_id in nodes:
             try:
                 if node_id != self._node.identity.node_id:
                     await network.reach(node_id, timeout_s=timeout_s)
                 if attempt.node_id is None:
                     attempt.node_id = node_id
-                    if remember is not None:
-                        await remember(attempt)
+                    if persist is not None:
+                        await persist(attempt)
                 return await self._fetch_from(node_id, attempt, provider, transfer, timeout_s)
             except PeerUnavailable as error:
                 failure = error
@@ -157,43 +167,49 @@ class ReleaseFetcher:
         provider: str,
         transfer: IncomingTransfer,
         timeout_s: float,
-    ) -> ReleaseHead:
-        """Receive the release from one node. Raises PeerUnavailable if it does not serve the
-        provider, and ExchangeRefused."""
-        network, asked = self._node.network, attempt.asked
+    ) -> ReleaseHeader:
+        """Receive the release from one node.
+
+        Raises:
+            PeerUnavailable: The node does not serve the provider.
+            ExchangeRefused: The exchange was refused or failed.
+        """
+        network, request = self._node.network, attempt.request
         assert network is not None
         failure: Exception | None = None
-        method, body = "exchange", self.sign(asked)
-        window_s = setting(self._node.executed_view(), "release-window-ms") / 1000
-        transfer.until_s = self._now() + timeout_s + window_s + timeout_s  # to read, send, arrive
+        method, body = "exchange", self.sign(request)
+        window_s = get_setting(self._node.executed_view(), "release-window-ms") / 1000
+        transfer.deadline_s = self._now() + timeout_s + window_s + timeout_s  # read, send, transit
         for _ in range(RESUMPTIONS_MAX):
-            transfer.heard = self._now()
+            transfer.last_activity_s = self._now()
             try:
                 name = method_at(self._node.executed_view(), node_id, method, provider)
-                await transfer.take(network.call(node_id, name, body, timeout_s=timeout_s))
-                return transfer.whole()
+                await transfer.receive(network.call(node_id, name, body, timeout_s=timeout_s))
+                return transfer.finish()
             except RpcError as error:
                 if error.code == "unknown-method":
                     attempt.node_id = None
-                    raise PeerUnavailable(f"{node_id.hex()[:16]}… does not serve it") from None
-                if error.code != "unknown-exchange" or transfer.head is not None:
+                    raise PeerUnavailable(
+                        f"{node_id.hex()[:16]}… does not serve the provider"
+                    ) from None
+                if error.code != "unknown-exchange" or transfer.header is not None:
                     raise ExchangeRefused(error.code, error.detail) from None
-                method, body = "exchange", self.sign(asked)  # it did not arrive
+                method, body = "exchange", self.sign(request)  # the request never arrived
             except PeerUnavailable as error:
-                if self._now() - transfer.heard >= timeout_s:
+                if self._now() - transfer.last_activity_s >= timeout_s:
                     raise ExchangeRefused("provider-unavailable", str(error)) from None
                 failure = error
                 method = "resume"
-                body = encode(Resume(asked.exchange_id, transfer.result.count))
-                await asyncio.sleep(RESUME_PAUSE_S)
-        raise ExchangeRefused("release-broken", f"the line broke again and again: {failure}")
+                body = encode(Resume(request.exchange_id, transfer.result.count))
+                await asyncio.sleep(RESUME_DELAY_S)
+        raise ExchangeRefused("release-interrupted", f"connection lost repeatedly: {failure}")
 
-    def sign(self, asked: ExchangeRequest) -> bytes:
+    def sign(self, request: ExchangeRequest) -> bytes:
         """Sign the request with the current time."""
-        request = encode(msgspec.structs.replace(asked, created_ms=self._node.clock.now_ms()))
-        statement = exchange_request_statement(self._node.ledger_id, request)
+        encoded = encode(msgspec.structs.replace(request, created_ms=self._node.clock.now_ms()))
+        statement = exchange_request_statement(self._node.ledger_id, encoded)
         identity = self._author.identity
-        return encode(SignedRequest(request, identity.record_key, identity.sign_record(statement)))
+        return encode(SignedRequest(encoded, identity.record_key, identity.sign_record(statement)))
 
     @staticmethod
     def _now() -> float:

@@ -27,8 +27,8 @@ barrier.
 
 from dataclasses import dataclass, field
 
-from contracts.consortium import setting
-from contracts.grants import grant, standing
+from contracts.consortium import get_setting
+from contracts.grants import check_grant_valid, get_grant
 from contracts.state import View
 
 
@@ -37,7 +37,7 @@ class StopReason:
     """Why a release was stopped.
 
     Attributes:
-        code: An error code, such as `grant-revoked`, `release-window-over` or `not-certified`.
+        code: An error code, such as `grant-revoked`, `release-window-expired` or `not-certified`.
         detail: An explanation for the consumer.
     """
 
@@ -47,7 +47,7 @@ class StopReason:
     @property
     def is_window_expiry(self) -> bool:
         """True if only the release window expired, so that a new one may be opened."""
-        return self.code == "release-window-over"
+        return self.code == "release-window-expired"
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,12 +131,14 @@ class ReleaseGate:
     def _check(self, context: GateContext, revocations: PendingRevocations) -> StopReason | None:
         if self.height is None or self.height > context.certified_height:
             return StopReason("not-certified", "the receipt is not certified at this node")
-        window_ms = setting(context.view, "release-window-ms")
+        window_ms = get_setting(context.view, "release-window-ms")
         if context.monotonic_ms - self.submitted_ms > window_ms:
-            return StopReason("release-window-over", "it took too long; ask again")
+            return StopReason(
+                "release-window-expired", "the release took too long; send a new request"
+            )
         if revocations.is_pending(self.grant_id):
-            return StopReason("grant-revoked", "the revocation is on its way to the ledger")
-        current = grant(context.view, self.grant_id)
-        assert current is not None, "a receipt on the ledger has its grant"
-        refusal = standing(context.view, current, time_ms=context.now_ms)
+            return StopReason("grant-revoked", "a revocation of the grant is being submitted")
+        current = get_grant(context.view, self.grant_id)
+        assert current is not None, "the grant of a recorded receipt exists"
+        refusal = check_grant_valid(context.view, current, time_ms=context.now_ms)
         return None if refusal is None else StopReason(refusal.code, refusal.detail)

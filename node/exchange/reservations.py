@@ -10,60 +10,65 @@ Each node of a department has its own reservations. The contract decides between
 
 from dataclasses import dataclass
 
-from contracts.grants import Grant, exhausted
-from contracts.limits import SMALLEST, Counts
+from contracts.grants import Grant, check_limits
+from contracts.limits import EXCHANGE_USAGE_MIN, Counts
 from contracts.refusals import Refusal
 
 
 @dataclass(slots=True)
 class _Account:
-    """total: the total of the grant once each exchange under way is on the ledger."""
+    """Usage of one grant. `total` includes the reservations of the exchanges in progress."""
 
     total: Counts
-    under_way: int = 0
+    in_progress: int = 0
 
 
 class Reservations:
-    """The reservations of one node. Holds a grant only while it has exchanges under way."""
+    """One node's reservations. A grant is tracked only while it has exchanges in progress."""
 
     def __init__(self) -> None:
         self._accounts: dict[bytes, _Account] = {}
 
-    def begin(self, known: Grant, *, time_ms: int) -> Refusal | None:
-        """Reserve the smallest amount for a new exchange. Returns the refusal if there is no room.
+    def begin(self, grant_state: Grant, *, time_ms: int) -> Refusal | None:
+        """Reserve the smallest amount for a new exchange, or return the refusal if over a limit.
 
-        known: the grant in the newest state that this node has executed.
+        The grant must come from the latest state that this node has executed.
         """
-        refusal = self._take(known, SMALLEST, Counts(), time_ms)
+        refusal = self._reserve(grant_state, EXCHANGE_USAGE_MIN, Counts(), time_ms)
         if refusal is None:
-            self._accounts[known.grant_id].under_way += 1
+            self._accounts[grant_state.grant_id].in_progress += 1
         return refusal
 
-    def enlarge(self, known: Grant, more: Counts, *, time_ms: int) -> Refusal | None:
-        """Reserve `more` in place of the smallest amount.
+    def enlarge(self, grant_state: Grant, amount: Counts, *, time_ms: int) -> Refusal | None:
+        """Replace the minimal reservation with `amount`.
 
-        Returns the refusal if there is no room. The smallest amount then stays reserved.
+        Returns:
+            None, or the refusal if a limit would be exceeded. The minimal reservation then remains.
         """
-        return self._take(known, more, SMALLEST, time_ms)
+        return self._reserve(grant_state, amount, EXCHANGE_USAGE_MIN, time_ms)
 
-    def reduce(self, grant_id: bytes, before: Counts) -> None:
-        """Keep only the smallest amount of what an exchange reserved before."""
+    def reduce(self, grant_id: bytes, reserved: Counts) -> None:
+        """Shrink an exchange's reservation from `reserved` to the smallest amount."""
         account = self._accounts[grant_id]
-        account.total = account.total.minus(before).plus(SMALLEST)
+        account.total = account.total.minus(reserved).plus(EXCHANGE_USAGE_MIN)
 
     def end(self, grant_id: bytes, unused: Counts) -> None:
-        """End an exchange. unused: the reserved amounts that no receipt on the ledger counts."""
+        """End an exchange, and release the `unused` amounts that no receipt counts."""
         account = self._accounts[grant_id]
         account.total = account.total.minus(unused)
-        account.under_way -= 1
-        if not account.under_way:
+        account.in_progress -= 1
+        if not account.in_progress:
             del self._accounts[grant_id]
 
-    def _take(self, known: Grant, more: Counts, before: Counts, time_ms: int) -> Refusal | None:
-        account = self._accounts.get(known.grant_id) or _Account(known.total)
-        others = account.total.minus(before)
-        refusal = exhausted(known, others.minus(known.total).plus(more), time_ms=time_ms)
+    def _reserve(
+        self, grant_state: Grant, amount: Counts, reserved: Counts, time_ms: int
+    ) -> Refusal | None:
+        account = self._accounts.get(grant_state.grant_id) or _Account(grant_state.total)
+        others = account.total.minus(reserved)
+        refusal = check_limits(
+            grant_state, others.minus(grant_state.total).plus(amount), time_ms=time_ms
+        )
         if refusal is None:
-            account.total = others.plus(more)
-            self._accounts[known.grant_id] = account
+            account.total = others.plus(amount)
+            self._accounts[grant_state.grant_id] = account
         return refusal

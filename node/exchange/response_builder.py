@@ -1,15 +1,16 @@
-"""The provider's work before the receipt: read the granted data, spool its chunks.
+"""Builds a provider's response: reads the granted data, spools it, and prepares the receipt.
 
-Rows go one by one from the source into chunks of the spool, so neither the source's answer nor the
-content is ever held whole. An exchange that ends without data follows one rule:
+Rows are streamed from the source into spooled chunks, so the result is never fully in memory. What
+the ledger records for an exchange without data depends on the cause:
 
-    before the source is read   refused        a denial on the ledger
-    by what the source gave     refused        a denial, and a receipt that counts and is voided
-    by neither                  not answered   nothing: the source is down or broken, the node is
-                                               busy
+| cause                                 | recorded                                           |
+|---------------------------------------|----------------------------------------------------|
+| refused before the source is read     | a denial                                           |
+| refused because of the data           | a denial, and a receipt that counts and is voided  |
+| source down or broken, or node busy   | no receipt; only an aggregated count of failures   |
 
-So an answer that depends on data never leaves without a receipt, and the grant's limits count it.
-The text of a refusal names the limit, and no amount that depends on data.
+So every response that depends on the data has a receipt and counts against the grant's limits. A
+refusal's message states the limit, but never an amount that depends on the data.
 """
 
 import asyncio
@@ -25,12 +26,12 @@ from typing import Protocol
 import structlog
 
 from contracts.catalogue import (
-    PEOPLES_USES,
+    ACCESS_LOG_DATASET,
     Dataset,
     Query,
     QueryRefused,
     SourceField,
-    dataset,
+    get_dataset,
     named_subjects,
     parse_query,
 )
@@ -42,7 +43,7 @@ from contracts.exchanges import (
     subjects_root,
 )
 from contracts.grants import Grant
-from contracts.limits import SMALLEST, Counts, stepped, stepped_bytes
+from contracts.limits import EXCHANGE_USAGE_MIN, Counts, round_up_bytes, round_up_count
 from contracts.refusals import Refusal
 from ledger.tree import root_of
 from node.errors import Unavailable
@@ -52,11 +53,11 @@ from node.exchange.source_pool import SourcePool
 from node.exchange.spool import (
     CHUNK_BYTES_MAX,
     Row,
-    ShownSubjects,
     Spool,
     SpooledResult,
     SpoolFull,
-    chunks_of,
+    SubjectProofs,
+    encode_chunks,
 )
 from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import (
@@ -65,7 +66,7 @@ from node.exchange.vault import (
     SubjectsExhausted,
     SubjectTag,
     TagKey,
-    Unfinished,
+    UnfinishedExchange,
     Vault,
 )
 from node.peers.rpc import RpcError
@@ -79,8 +80,8 @@ from node.sources.base import (
     SourceUnavailable,
 )
 
-SHORT_MAX = 16
-"""Limit of the people whom a short query names. A thousand take a thread for seconds."""
+SHORT_QUERY_SUBJECTS_MAX = 16
+"""Maximum number of data subjects in a short query. A thousand occupy a thread for seconds."""
 
 NO_SUBJECTS = bytes(32)
 
@@ -88,8 +89,7 @@ log = structlog.get_logger("concordat.exchange")
 
 
 class Denied(Exception):
-    """The exchange is refused, and the refusal has to be recorded. code, detail: for the
-    consumer."""
+    """A refusal that must be recorded as a denial. `code` and `detail` go to the consumer."""
 
     def __init__(self, code: str, detail: str) -> None:
         super().__init__(code)
@@ -97,7 +97,7 @@ class Denied(Exception):
         self.detail = detail
 
 
-_KNOWN = (
+_EXPECTED_ERRORS = (
     Denied,
     QueryRefused,
     SpoolFull,
@@ -110,100 +110,115 @@ _KNOWN = (
 
 @dataclass(slots=True)
 class PreparedResponse:
-    """Data that is ready to leave, with the content of its receipt. known: the grant as it was when
-    the source was read. subjects: None if the dataset names none. begun: data that is kept before
-    the receipt leaves. Both are None once that is certified. shown: the tags of the people whom the
-    query names, if it names any. next_offset: start of the next window, None if no rows are left.
-    denied: the refusal that the data caused; then the result is empty, and does not leave."""
+    """A spooled response with its receipt, ready for submission.
 
-    asked: ExchangeRequest
-    known: Grant
-    right: ReceiptTerms
+    Attributes:
+        grant: The grant at the time the source was read.
+        blinding: Opens the receipt's commitment to the content.
+        subjects: None if the dataset has no subject field, and once the receipt is certified.
+        vault_entry: Persisted before the receipt is submitted. None once the receipt is queued.
+        subject_proofs: Proofs of the tags of the data subjects that the query names, if any.
+        next_offset: Offset of the next window of rows, or None if there are no more.
+        denied: A refusal caused by the data. The result is then empty and is not released.
+    """
+
+    request: ExchangeRequest
+    grant: Grant
+    terms: ReceiptTerms
     result: SpooledResult
     blinding: bytes
     receipt: Receipt
     subjects: "_Subjects | None"
-    begun: PendingEntry | None
-    shown: ShownSubjects | None = None
+    vault_entry: PendingEntry | None
+    subject_proofs: SubjectProofs | None = None
     next_offset: int | None = None
     denied: Denied | None = None
 
     @property
     def counts(self) -> Counts:
-        """The amounts that the receipt counts."""
+        """The amounts that the receipt counts against the grant's limits."""
         return Counts(1, self.receipt.rows, self.receipt.size_bytes)
 
     @property
-    def held_bytes(self) -> int:
-        """The bytes that it takes to keep the answer: a tiny one can have long proofs."""
-        proofs = 0 if self.shown is None else len(self.shown.proofs)
-        return self.result.size_bytes + len(self.asked.query) + proofs
+    def retained_bytes(self) -> int:
+        """The size of the response when retained. Even a tiny result can have long proofs."""
+        proofs = 0 if self.subject_proofs is None else len(self.subject_proofs.proofs)
+        return self.result.size_bytes + len(self.request.query) + proofs
 
 
 @dataclass(slots=True)
-class _Reading:
-    """A query that is ready to be read. named: the subjects that it names one by one, if it
-    does. subjects: None until they are tagged. decided: taken once, by the read before it counts
-    subjects, or by the caller that gives up. So no subject counts for an exchange that was given up
-    before. began_s, ended_s: when a thread began to read, and when the source had given all rows,
-    by the monotonic clock."""
+class _ReadJob:
+    """A query to run against a source, and its progress.
+
+    Attributes:
+        named: The data subjects that the query names individually, if any.
+        subjects: The tagged subjects, or None until they are tagged.
+        claim: Acquired once: by the reading thread before it counts subjects, or by the caller on
+            timeout. So no subject is counted for an exchange that has already timed out.
+        started_s: Monotonic time at which a thread started reading.
+        finished_s: Monotonic time at which the source had returned all rows.
+    """
 
     source: Source
     fields: tuple[SourceField, ...]
     query: Query
     named: frozenset[str] | None
     subjects: "_Subjects | None" = None
-    decided: threading.Lock = field(default_factory=threading.Lock)
-    began_s: float | None = None
-    ended_s: float | None = None
+    claim: threading.Lock = field(default_factory=threading.Lock)
+    started_s: float | None = None
+    finished_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class _Subjects:
-    """The data subjects of an answer. epoch: of their tags' key. named: whether the query names
-    them; then there are proofs."""
+    """The tagged data subjects of a response.
+
+    Attributes:
+        epoch: Epoch of the tag key.
+        named: Whether the query names the subjects. If so, the tags have proofs.
+    """
 
     epoch: int
     tagged: Sequence[SubjectTag] = ()
     named: bool = False
 
 
-class _People:
-    """The identifiers of the people whom an answer is about.
+class _SubjectCollector:
+    """Collects the identifiers of a response's data subjects.
 
-    If the query names people, these are all of them, found or not: the answer says something about
-    each. Else they are those of the rows, in that order.
+    If the query names subjects, all of them count, found or not, because the response reveals
+    something about each. Otherwise the subjects are those in the rows, in row order.
     """
 
-    def __init__(self, offered: Dataset, reading: _Reading) -> None:
-        self._named = reading.named
-        self._place: int | None = None
-        if offered.subject_field is not None:
-            names = [field.name for field in reading.fields]
-            self._place = names.index(offered.subject_field)
-        self.identifiers = dict.fromkeys(sorted(reading.named or ()))
+    def __init__(self, dataset_state: Dataset, job: _ReadJob) -> None:
+        self._named = job.named
+        self._column: int | None = None
+        if dataset_state.subject_field is not None:
+            names = [field.name for field in job.fields]
+            self._column = names.index(dataset_state.subject_field)
+        self.identifiers = dict.fromkeys(sorted(job.named or ()))
 
-    def of(self, rows: Iterator[Row], *, width: int) -> Iterator[Row]:
-        """Yield the rows, cut to `width` values, and note whom they are about."""
+    def collect(self, rows: Iterator[Row], *, width: int) -> Iterator[Row]:
+        """Yield the rows truncated to `width` values, and collect their subjects."""
         for row in rows:
-            if self._place is not None and row[self._place] is not None:
-                identifier = str(row[self._place])
+            if self._column is not None and row[self._column] is not None:
+                identifier = str(row[self._column])
                 if self._named is None:
                     self.identifiers[identifier] = None
                 elif identifier not in self._named:
-                    raise SourceMisbehaved("the source answered about others than asked")
+                    raise SourceMisbehaved("the source returned subjects that were not requested")
             yield row[:width]
 
 
 class AccessLogSource(Protocol):
     """Supplies the built-in dataset that holds each data subject's access log."""
 
-    def source(self, asked: ExchangeRequest, named: frozenset[str] | None) -> Source:
-        """Return a source for this request alone. Raises SignInRefused."""
+    def source(self, request: ExchangeRequest, named: frozenset[str] | None) -> Source:
+        """Return a source that serves only this request, or raise `SignInRefused`."""
 
 
 class ResponseBuilder:
-    """The part of a provider that reads sources."""
+    """Reads a provider's sources and prepares responses with their receipts."""
 
     def __init__(
         self,
@@ -222,80 +237,96 @@ class ResponseBuilder:
         self._vault = vault
         self._spool = spool
         self._limits = node.config.limits
-        self._short, self._long = SourcePool(), SourcePool()
-        self._silent: set[str] = set()  # datasets whose latest read failed or took too long
+        self._short_pool, self._long_pool = SourcePool(), SourcePool()
+        self._unresponsive: set[str] = set()  # datasets whose latest read failed or timed out
 
-    async def prepare(self, asked: ExchangeRequest, known: Grant) -> PreparedResponse:
-        """Read the data of an admissible request. Raises Denied, RpcError."""
-        offered = dataset(self._node.executed_view(), known.request.provider, known.request.dataset)
-        assert offered is not None, "an approved grant has its dataset"
-        reading = self._reading(asked, known, offered)
-        key = await self._tag_keys.of(known) if offered.needs_tags else None
-        result = self._spool.begin(owner=(asked.consumer,))
+    async def prepare(self, request: ExchangeRequest, grant_state: Grant) -> PreparedResponse:
+        """Read the data for an authorized request.
+
+        Raises:
+            Denied: The request is refused for a reason that does not depend on the data.
+            RpcError: The source, the spool or the tag key is unavailable, or the node is busy.
+        """
+        dataset_state = get_dataset(
+            self._node.executed_view(), grant_state.request.provider, grant_state.request.dataset
+        )
+        assert dataset_state is not None, "the dataset of an approved grant exists"
+        job = self._plan_read(request, grant_state, dataset_state)
+        key = await self._tag_keys.get_or_create(grant_state) if dataset_state.needs_tags else None
+        result = self._spool.begin(owner=(request.consumer,))
         timeout_s = self._limits.source_timeout_ms / 1000 + 1.0
-        measures, name, began_s = self._node.measures, offered.offer.name, time.monotonic()
-        is_short = reading.named is not None and len(reading.named) <= SHORT_MAX
-        working = (self._short if is_short else self._long).read(
-            partial(self._pack, asked, known, offered, reading, key, result),
-            consumer=asked.consumer,
+        metrics, name, started_s = self._node.measures, dataset_state.offer.name, time.monotonic()
+        is_short = job.named is not None and len(job.named) <= SHORT_QUERY_SUBJECTS_MAX
+        future = (self._short_pool if is_short else self._long_pool).read(
+            partial(self._run_job, request, grant_state, dataset_state, job, key, result),
+            consumer=request.consumer,
             source=name,
             timeout_s=timeout_s,
         )
         prepared = None
         try:
-            await asyncio.wait([working], timeout=timeout_s)
-            if not working.done() and not reading.decided.acquire(blocking=False):
-                await asyncio.wait([working])  # it tags its subjects, who count already
-            if not working.done():
+            await asyncio.wait([future], timeout=timeout_s)
+            if not future.done() and not job.claim.acquire(blocking=False):
+                await asyncio.wait([future])  # too late to cancel: its subjects are being counted
+            if not future.done():
                 raise TimeoutError
-            prepared = working.result()
+            prepared = future.result()
             return prepared
-        except (*_KNOWN, TimeoutError) as error:
-            is_late = isinstance(error, TimeoutError)
-            if isinstance(error, SourceUnavailable) or (is_late and self._had_time(reading)):
-                self._silent.add(name)
-            elif is_late and name not in self._silent:
-                raise RpcError("busy", "too many queries are under way") from None
+        except (*_EXPECTED_ERRORS, TimeoutError) as error:
+            timed_out = isinstance(error, TimeoutError)
+            if isinstance(error, SourceUnavailable) or (timed_out and self._source_timed_out(job)):
+                self._unresponsive.add(name)
+            elif timed_out and name not in self._unresponsive:
+                raise RpcError("busy", "too many queries are in progress") from None
             if isinstance(error, SourceUnavailable | SourceMisbehaved | TimeoutError):
-                measures.source_errors.labels(name).inc()
-            failure = _translated(error, name)
-            if not isinstance(failure, Denied) or (reading.named and reading.subjects is None):
+                metrics.source_errors.labels(name).inc()
+            failure = _translate_error(error, name)
+            if not isinstance(failure, Denied) or (job.named and job.subjects is None):
                 raise failure from None
-            nobody = None if key is None else _Subjects(key.epoch)
-            return self.refused(asked, known, failure, reading.subjects or nobody)
+            no_subjects = None if key is None else _Subjects(key.epoch)
+            return self.prepare_refusal(request, grant_state, failure, job.subjects or no_subjects)
         finally:
-            ended_s = reading.ended_s or time.monotonic()
-            measures.source_read.labels(name).observe(ended_s - began_s)
+            finished_s = job.finished_s or time.monotonic()
+            metrics.source_read.labels(name).observe(finished_s - started_s)
             if prepared is None:
-                working.add_done_callback(lambda done: _thrown_away(done, result))
+                future.add_done_callback(lambda done: _discard_abandoned(done, result))
 
-    def _had_time(self, reading: _Reading) -> bool:
-        """Return True if a source had all of its time. If not, its query waited for others."""
+    def _source_timed_out(self, job: _ReadJob) -> bool:
+        """Return True if the source had its full timeout, not counting time in the queue."""
         timeout_s = self._limits.source_timeout_ms / 1000
-        return reading.began_s is not None and time.monotonic() >= reading.began_s + timeout_s
+        return job.started_s is not None and time.monotonic() >= job.started_s + timeout_s
 
-    def refused(
-        self, asked: ExchangeRequest, known: Grant, denied: Denied, subjects: "_Subjects | None"
+    def prepare_refusal(
+        self,
+        request: ExchangeRequest,
+        grant_state: Grant,
+        denied: Denied,
+        subjects: "_Subjects | None",
     ) -> PreparedResponse:
-        """Prepare an empty answer in place of a refusal that the data caused. Raises RpcError.
+        """Prepare an empty response for a refusal that the data caused.
 
-        Its receipt counts like any other, so that nobody can probe the data by refused requests. It
-        has the tags of those whom the query names: the refusal says something about them. subjects:
-        of the answer.
+        Its receipt counts like any other, so refused requests cannot be used to probe the data. It
+        has the tags of the subjects that the query names, because the refusal reveals something
+        about them.
+
+        Raises:
+            RpcError: The spool is full or its disk is unavailable.
         """
-        offered = dataset(self._node.executed_view(), known.request.provider, known.request.dataset)
-        assert offered is not None, "an approved grant has its dataset"
-        result = self._spool.begin(owner=(asked.consumer,))
+        dataset_state = get_dataset(
+            self._node.executed_view(), grant_state.request.provider, grant_state.request.dataset
+        )
+        assert dataset_state is not None, "the dataset of an approved grant exists"
+        result = self._spool.begin(owner=(request.consumer,))
         try:
-            for chunk in chunks_of(asked.fields, ()):
+            for chunk in encode_chunks(request.fields, ()):
                 result.add(chunk)
             result.finish()
         except (SpoolFull, Unavailable) as error:
             result.discard()
-            raise _translated(error, offered.offer.name) from None
+            raise _translate_error(error, dataset_state.offer.name) from None
         if subjects is not None and not subjects.named:
             subjects = _Subjects(subjects.epoch)
-        prepared = self._prepared(asked, known, result, SMALLEST, subjects)
+        prepared = self._build_response(request, grant_state, result, EXCHANGE_USAGE_MIN, subjects)
         prepared.denied = denied
         return prepared
 
@@ -309,254 +340,291 @@ class ResponseBuilder:
         """
         prepared.result.discard()
         denied = Denied(refusal.code, refusal.detail)
-        return self.refused(prepared.asked, prepared.known, denied, prepared.subjects)
+        return self.prepare_refusal(prepared.request, prepared.grant, denied, prepared.subjects)
 
-    def _reading(self, asked: ExchangeRequest, known: Grant, offered: Dataset) -> _Reading:
-        """Choose the granted columns of the department's source, and the subject's column."""
-        name = offered.offer.name
+    def _plan_read(
+        self, request: ExchangeRequest, grant_state: Grant, dataset_state: Dataset
+    ) -> _ReadJob:
+        """Select the source, the requested and subject columns, and parse the query."""
+        name = dataset_state.offer.name
         source = self._sources.for_dataset(name)
-        if source is None and name != PEOPLES_USES:
+        if source is None and name != ACCESS_LOG_DATASET:
             raise RpcError("no-source", f"{name} has no source at this node")
-        types = dict(offered.fields)
-        names = list(asked.fields)
-        if offered.subject_field is not None and offered.subject_field not in names:
-            names.append(offered.subject_field)
+        types = dict(dataset_state.fields)
+        names = list(request.fields)
+        if dataset_state.subject_field is not None and dataset_state.subject_field not in names:
+            names.append(dataset_state.subject_field)
         try:
-            query = query_of(asked, known, offered)
+            query = parse_request_query(request, grant_state, dataset_state)
         except QueryRefused as error:
             raise Denied("query-refused", str(error)) from None
-        refusal = unnamed(query, known, offered)
+        refusal = check_subjects_named(query, grant_state, dataset_state)
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
-        named = named_subjects(query, offered.subject_field)
-        if name == PEOPLES_USES:
+        named = named_subjects(query, dataset_state.subject_field)
+        if name == ACCESS_LOG_DATASET:
             try:
-                source = self._access_log.source(asked, named)
+                source = self._access_log.source(request, named)
             except SignInRefused as error:
                 raise Denied(error.code, error.detail) from None
-        assert source is not None, "any other dataset has one"
-        return _Reading(
+        assert source is not None, "checked above"
+        return _ReadJob(
             source,
-            tuple(SourceField(name, types[name], name == offered.subject_field) for name in names),
+            tuple(
+                SourceField(name, types[name], name == dataset_state.subject_field)
+                for name in names
+            ),
             query,
             named,
         )
 
-    def _pack(
+    def _run_job(
         self,
-        asked: ExchangeRequest,
-        known: Grant,
-        offered: Dataset,
-        reading: _Reading,
+        request: ExchangeRequest,
+        grant_state: Grant,
+        dataset_state: Dataset,
+        job: _ReadJob,
         key: TagKey | None,
         result: SpooledResult,
     ) -> PreparedResponse:
-        """Read the content, and prepare its receipt. Blocks. key: of the subject tags, if any.
+        """Read the data, tag its subjects and prepare the receipt. Blocking.
 
-        Raises SubjectsExhausted if the answer is about more people than the grant allows, and the
-        errors of sources and spool. The caller compares the other limits. If the query names too
-        many people, they are refused whatever the data says, and mostly without a look at it.
+        The caller checks all limits except the one on subjects. A query that names too many
+        subjects is refused regardless of the data, usually without reading it. Errors of the source
+        and the spool propagate.
+
+        Raises:
+            SubjectsExhausted: The response has more data subjects than the grant allows.
         """
-        reading.began_s = time.monotonic()
-        if key is not None and reading.named is not None:
-            self._vault.check_room(key, reading.named, known.request.limits.subjects_max)
-        people = _People(offered, reading)
+        job.started_s = time.monotonic()
+        if key is not None and job.named is not None:
+            self._vault.check_subject_limit(key, job.named, grant_state.request.limits.subjects_max)
+        collector = _SubjectCollector(dataset_state, job)
         try:
-            cut = self._read(asked, reading, people, result)
+            limited_rows = self._spool_rows(request, job, collector, result)
         except (QueryRefused, SourceMisbehaved) as error:
-            self._silent.discard(offered.offer.name)
-            if reading.named and not isinstance(error, SourceBroken):
-                self._tag(known, key, reading, people)
+            self._unresponsive.discard(dataset_state.offer.name)
+            if job.named and not isinstance(error, SourceBroken):
+                self._tag_subjects(grant_state, key, job, collector)
             raise
-        self._silent.discard(offered.offer.name)
-        self._tag(known, key, reading, people)
-        more = Counts(1, stepped(cut.count), stepped_bytes(result.size_bytes))
-        prepared = self._prepared(asked, known, result, more, reading.subjects)
-        if cut.more:
-            prepared.next_offset = (reading.query.offset or 0) + cut.count
+        self._unresponsive.discard(dataset_state.offer.name)
+        self._tag_subjects(grant_state, key, job, collector)
+        amount = Counts(1, round_up_count(limited_rows.count), round_up_bytes(result.size_bytes))
+        prepared = self._build_response(request, grant_state, result, amount, job.subjects)
+        if limited_rows.more:
+            prepared.next_offset = (job.query.offset or 0) + limited_rows.count
         return prepared
 
-    def _read(
-        self, asked: ExchangeRequest, reading: _Reading, people: _People, result: SpooledResult
+    def _spool_rows(
+        self,
+        request: ExchangeRequest,
+        job: _ReadJob,
+        collector: _SubjectCollector,
+        result: SpooledResult,
     ) -> RowLimits:
-        """Read the rows into the result, and note whom they are about. Blocks."""
-        limits, query, rows_max = self._limits, reading.query, self._limits.result_rows_max
-        if query.offset is not None and query.limit is not None:  # a row more says if some are left
+        """Stream the rows into the result, and collect their subjects. Blocking."""
+        limits, query, rows_max = self._limits, job.query, self._limits.result_rows_max
+        if query.offset is not None and query.limit is not None:  # an extra row detects more data
             rows_max = min(rows_max, query.limit)
             query = replace(query, limit=query.limit + 1)
-        found = reading.source.stream(
-            fields=reading.fields,
+        rows = job.source.stream(
+            fields=job.fields,
             query=query,
             rows_max=rows_max,
             bytes_max=limits.result_bytes_max,
             timeout_s=limits.source_timeout_ms / 1000,
         )
-        cut = RowLimits(found, query, rows_max=rows_max, bytes_max=limits.result_bytes_max)
-        with contextlib.closing(found):  # an error's traceback would keep it open
-            for chunk in chunks_of(asked.fields, people.of(iter(cut), width=len(asked.fields))):
+        limited_rows = RowLimits(rows, query, rows_max=rows_max, bytes_max=limits.result_bytes_max)
+        with contextlib.closing(rows):  # otherwise a traceback would keep it open
+            for chunk in encode_chunks(
+                request.fields, collector.collect(iter(limited_rows), width=len(request.fields))
+            ):
                 if len(chunk) > CHUNK_BYTES_MAX:
                     raise QueryRefused(f"a row has more than {CHUNK_BYTES_MAX} bytes")
                 result.add(chunk)
         result.finish()
-        reading.ended_s = time.monotonic()
-        return cut
+        job.finished_s = time.monotonic()
+        return limited_rows
 
-    def _tag(self, known: Grant, key: TagKey | None, reading: _Reading, people: _People) -> None:
-        """Tag the people whom an answer is about, and count them. Blocks.
+    def _tag_subjects(
+        self, grant_state: Grant, key: TagKey | None, job: _ReadJob, collector: _SubjectCollector
+    ) -> None:
+        """Tag the response's data subjects and count them against the grant. Blocking.
 
-        Raises SubjectsExhausted, and TimeoutError if the caller has given up.
+        Raises:
+            SubjectsExhausted: The grant's limit on subjects would be exceeded.
+            TimeoutError: The caller has already timed out.
         """
-        if not reading.decided.acquire(blocking=False):
+        if not job.claim.acquire(blocking=False):
             raise TimeoutError
         if key is None:
             return
-        named = reading.named is not None
-        tagged = self._vault.tags(
+        named = job.named is not None
+        tagged = self._vault.tag_subjects(
             key,
-            tuple(people.identifiers),
+            tuple(collector.identifiers),
             proofs=named,
-            subjects_max=known.request.limits.subjects_max,
+            subjects_max=grant_state.request.limits.subjects_max,
         )
-        reading.subjects = _Subjects(key.epoch, tagged, named)
+        job.subjects = _Subjects(key.epoch, tagged, named)
 
-    def _prepared(
+    def _build_response(
         self,
-        asked: ExchangeRequest,
-        known: Grant,
+        request: ExchangeRequest,
+        grant_state: Grant,
         result: SpooledResult,
-        more: Counts,
+        amount: Counts,
         subjects: _Subjects | None,
     ) -> PreparedResponse:
-        """Make the commitments to a finished result, and keep the data that opens them.
+        """Build the receipt and the vault entry for a finished result.
 
-        more: the amounts that the exchange counts. subjects: None if the dataset names none.
+        Args:
+            amount: What the exchange counts against the grant's limits.
+            subjects: None if the dataset has no subject field.
         """
         blinding, subjects_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
         tagged, epoch = ((), 0) if subjects is None else (subjects.tagged, subjects.epoch)
-        tags = [each.tag for each in tagged]
-        named = None if subjects is None else (subjects_blinding, tags)
-        receipt = self._receipt(asked, result, more, named, blinding)
-        begun = PendingEntry(
-            asked.exchange_id,
-            Unfinished(asked.grant_id, self._node.events.height),
+        tags = [subject.tag for subject in tagged]
+        subjects_opening = None if subjects is None else (subjects_blinding, tags)
+        receipt = self._build_receipt(request, result, amount, subjects_opening, blinding)
+        vault_entry = PendingEntry(
+            request.exchange_id,
+            UnfinishedExchange(request.grant_id, self._node.events.height),
             ProviderEntry(
-                asked.grant_id,
-                asked.request_blinding,
+                request.grant_id,
+                request.request_blinding,
                 blinding,
-                asked.query,
-                asked.fields,
+                request.query,
+                request.fields,
                 tuple(tags),
                 subjects_blinding,
                 epoch,
             ),
-            asked.created_ms,
+            request.created_ms,
         )
-        asked_for = known.request
-        terms = (known.version, asked_for.purpose, asked_for.legal_basis)
-        shown = None
+        granted = grant_state.request
+        grant_terms = (grant_state.version, granted.purpose, granted.legal_basis)
+        subject_proofs = None
         if subjects is not None and subjects.named:
-            proofs = b"".join([each.proof for each in tagged])
-            shown = ShownSubjects(subjects_blinding, proofs)
-        right = ReceiptTerms(*terms, epoch)
+            proofs = b"".join([subject.proof for subject in tagged])
+            subject_proofs = SubjectProofs(subjects_blinding, proofs)
+        terms = ReceiptTerms(*grant_terms, epoch)
         return PreparedResponse(
-            asked, known, right, result, blinding, receipt, subjects, begun, shown
+            request,
+            grant_state,
+            terms,
+            result,
+            blinding,
+            receipt,
+            subjects,
+            vault_entry,
+            subject_proofs,
         )
 
-    def _receipt(
+    def _build_receipt(
         self,
-        asked: ExchangeRequest,
+        request: ExchangeRequest,
         result: SpooledResult,
-        more: Counts,
-        named: tuple[bytes, Sequence[bytes]] | None,
+        amount: Counts,
+        subjects_opening: tuple[bytes, Sequence[bytes]] | None,
         blinding: bytes,
     ) -> Receipt:
-        """Make the receipt that the provider signs.
+        """Build the receipt.
 
-        more: the amounts that the exchange counts. named: for a dataset that names its subjects,
-        the blinding of their tags, and the tags. blinding: of the content.
+        Args:
+            subjects_opening: The blinding and the tags, if the dataset has a subject field.
+            blinding: Blinding of the commitment to the content.
         """
         ledger_id = self._node.ledger_id
         subjects, root = 0, NO_SUBJECTS
-        if named is not None:
-            subjects = stepped(len(named[1]))
-            root = subjects_root(ledger_id, *named, count=subjects)
+        if subjects_opening is not None:
+            subjects = round_up_count(len(subjects_opening[1]))
+            root = subjects_root(ledger_id, *subjects_opening, count=subjects)
         return Receipt(
-            exchange_id=asked.exchange_id,
-            request=request_commitment(ledger_id, asked),
+            exchange_id=request.exchange_id,
+            request=request_commitment(ledger_id, request),
             response=commitment(
                 ledger_id,
                 role="response",
                 blinding=blinding,
                 content=root_of(result.hashes),
             ),
-            case=asked.case,
-            rows=more.rows,
-            size_bytes=more.size_bytes,
+            case=request.case,
+            rows=amount.rows,
+            size_bytes=amount.size_bytes,
             subjects=subjects,
             subjects_root=root,
-            actor=asked.actor,
+            actor=request.actor,
         )
 
 
-def _translated(error: Exception, name: str) -> Exception:
-    """Convert an error to the one that the consumer gets. The details stay in the log."""
+def _translate_error(error: Exception, name: str) -> Exception:
+    """Convert an error to the one that the consumer receives. Details are only logged."""
     match error:
         case QueryRefused():
             return Denied("query-refused", str(error))
         case SpoolFull():
             return RpcError("busy", str(error))
         case Unavailable():
-            log.error("an answer cannot be kept", error=str(error), remedy=error.remedy)
+            log.error("cannot spool response", error=str(error), remedy=error.remedy)
             return RpcError("disk-unavailable", DISK_UNAVAILABLE)
         case SubjectsExhausted():
             return Denied("subjects-exhausted", str(error))
         case TimeoutError():
-            log.warning("source does not answer in time", dataset=name)
-            return RpcError("source-unavailable", "the source does not answer in time")
+            log.warning("source timed out", dataset=name)
+            return RpcError("source-unavailable", "the source timed out")
         case SourceUnavailable():
             log.warning("source unavailable", dataset=name, error=str(error))
             return RpcError("source-unavailable", "the department's source is down")
         case SourceBroken():
             log.error("source broken", dataset=name, error=str(error))
-            return RpcError("source-misbehaved", error.told)
+            return RpcError("source-invalid-data", error.told)
         case SourceMisbehaved():
-            log.error("source misbehaved", dataset=name, error=str(error))
-            return Denied("source-misbehaved", error.told)
+            log.error("source returned invalid data", dataset=name, error=str(error))
+            return Denied("source-invalid-data", error.told)
     return error
 
 
-def _thrown_away(done: "asyncio.Future[PreparedResponse]", result: SpooledResult) -> None:
-    """Discard a result that nobody waits for."""
+def _discard_abandoned(done: "asyncio.Future[PreparedResponse]", result: SpooledResult) -> None:
+    """Discard the result of a read that nobody is waiting for."""
     if not done.cancelled():
         done.exception()
     result.discard()
 
 
-def query_of(asked: ExchangeRequest, known: Grant, offered: Dataset) -> Query:
-    """Parse the query of a request. Raises QueryRefused, also if the request repeats a field.
+def parse_request_query(
+    request: ExchangeRequest, grant_state: Grant, dataset_state: Dataset
+) -> Query:
+    """Parse and validate the query of a request.
 
-    It may filter by granted fields and by the subject's: any other would reveal it. A query without
-    conditions has to say that it means all rows, so that nobody gets a register by accident. For a
-    dataset that is about no persons, an empty `where` says so too.
+    A query may filter only by granted fields and the subject field, because a filter on any other
+    field would reveal its values. A query without conditions must request all rows explicitly, so
+    that a whole dataset is never fetched by accident. For a dataset without a subject field, an
+    empty `where` is explicit enough.
+
+    Raises:
+        QueryRefused: The query is invalid, or the request lists a field twice.
     """
-    if len(set(asked.fields)) < len(asked.fields):
-        raise QueryRefused("the request names a field twice")
-    may_filter = {*known.request.fields, offered.subject_field}
-    fields = [SourceField(name, kind) for name, kind in offered.fields]
-    filterable = [field for field in fields if field.name in may_filter]
-    query = parse_query(asked.query, filterable, published=fields)
-    says_all = query.everything or (query.has_where and offered.subject_field is None)
-    if not query.conditions and not says_all:
+    if len(set(request.fields)) < len(request.fields):
+        raise QueryRefused("the request lists a field twice")
+    filterable_names = {*grant_state.request.fields, dataset_state.subject_field}
+    fields = [SourceField(name, kind) for name, kind in dataset_state.fields]
+    filterable = [field for field in fields if field.name in filterable_names]
+    query = parse_query(request.query, filterable, published=fields)
+    requests_all = query.select_all or (query.has_where and dataset_state.subject_field is None)
+    if not query.conditions and not requests_all:
         raise QueryRefused(
-            'the query has no conditions: say which rows, as {"where": {field: value}}, or '
+            'the query has no conditions: select rows with {"where": {field: value}}, or send '
             '{"all": true} for the whole dataset'
         )
     return query
 
 
-def unnamed(query: Query, known: Grant, offered: Dataset) -> Refusal | None:
-    """Return the refusal of a query that has to name its subjects and does not, else None."""
-    subject = offered.subject_field
-    if not known.request.limits.subjects_named or named_subjects(query, subject) is not None:
+def check_subjects_named(
+    query: Query, grant_state: Grant, dataset_state: Dataset
+) -> Refusal | None:
+    """Return a refusal if the grant requires named subjects and the query names none."""
+    subject = dataset_state.subject_field
+    if not grant_state.request.limits.subjects_named or named_subjects(query, subject) is not None:
         return None
     return Refusal("subjects-not-named", f"a condition = or in on {subject}")

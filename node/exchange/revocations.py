@@ -30,7 +30,7 @@ class RevocationSubmitter:
         self._author = author
         self._vault = vault
         self._tasks = tasks
-        self._interrupted = vault.endings()
+        self._interrupted = vault.pending_revocations()
         self.pending = PendingRevocations()
         for grant_id, _ in self._interrupted:
             self.pending.begin(grant_id)
@@ -44,7 +44,7 @@ class RevocationSubmitter:
             A future that is done once the record is on disk. It raises `Unavailable` if the write
             fails.
         """
-        written = self._vault.keep_ending(grant_id, record)
+        written = self._vault.put_revocation(grant_id, record)
         self._tasks.spawn(self._submit(grant_id, record, stored_id=record.record_id))
         return written
 
@@ -62,9 +62,9 @@ class RevocationSubmitter:
                 return  # the node is stopping
             if isinstance(outcome, ports.Accepted) or outcome.code not in TRANSIENT_REJECTIONS:
                 self.pending.end(grant_id)
-                self._vault.forget_ending(stored_id)
+                self._vault.delete_revocation(stored_id)
                 return
-            if outcome.code == "key-spent":
+            if outcome.code == "key-disabled":
                 return  # resumed after a restart with a new key, or on a successor ledger
             if outcome.code == "expired":
                 record = self._author.renew(record)

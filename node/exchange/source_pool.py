@@ -1,15 +1,15 @@
 """A thread pool for reading data sources, with fair scheduling among consumers and sources.
 
 The pool uses one thread while that keeps up. A read from a local table is short and mostly holds
-the interpreter lock, so more threads would only slow down each other and the event loop: with one,
-a thousand exchanges took 0.75 s of CPU time instead of 0.92 s. A slow source delays the reads
-behind it by at most twice `LATE_S`, because another thread is started then. These threads only
-read, so sources never delay the node's own writes.
+the GIL, so more threads would only slow down each other and the event loop: with one, a thousand
+exchanges took 0.75 s of CPU time instead of 0.92 s. A slow source delays the reads behind it by at
+most twice `SCALE_UP_DELAY_S`, because another thread is started then. These threads only read, so
+sources never delay the node's own writes.
 
 One consumer occupies at most half of the threads, and so does one source. A source that hangs thus
 leaves threads for other consumers of other sources. The consumers of one source are served
-round-robin. The provider has a second pool for short queries, so that a person does not wait for
-an application's long lists.
+round-robin. The provider has a second pool for short queries, so that a person does not wait for an
+application's long lists.
 """
 
 import asyncio
@@ -24,128 +24,138 @@ from typing import Any, NamedTuple, TypeVar
 from ledger.quotas import FairQuota
 
 THREADS_MAX = 8
-"""Limit of the threads of one `SourcePool`. The exchanges in flight limit the waiting reads."""
+"""Maximum number of threads per pool. The limit on exchanges in flight bounds the queues."""
 
-LATE_S = 0.005
-"""A read that waits longer for the threads at work makes another one join them."""
+SCALE_UP_DELAY_S = 0.005
+"""If a read has been queued for this long, another thread is started."""
 
-Read = TypeVar("Read")
+Result = TypeVar("Result")
 
 
-class _Read(NamedTuple):
-    """A queued read. until_s: its deadline by the loop's clock."""
+class _QueuedRead(NamedTuple):
+    """A queued read. Times are on the event loop's clock."""
 
     work: Callable[[], Any]
     done: asyncio.Future[Any]
-    asked_s: float
-    until_s: float
+    queued_s: float
+    deadline_s: float
 
 
-class _Line(NamedTuple):
-    """The reads of one source for one consumer, which begin in order."""
+class _QueueKey(NamedTuple):
+    """Identifies the FIFO queue of one consumer's reads from one source."""
 
     consumer: str
     source: str
 
 
 class SourcePool:
-    """The threads that read sources. Lines of reads take turns.
+    """Runs reads in threads, serving the queues round-robin.
 
-    Invariants: while a read waits, a thread is at work or `_look` is due. `_waiting` has the lines
-    in which reads wait, the next one first. `_consumers` and `_sources` count the threads of each.
-    `_lock` guards all of them.
+    Invariants: while a read is queued, a thread is running or `_scale_up` is scheduled. `_queues`
+    has only non-empty queues, in serving order. `_consumers` and `_sources` count the threads that
+    each occupies. `_lock` guards all three.
     """
 
     def __init__(self) -> None:
         self._executor = ThreadPoolExecutor(THREADS_MAX, thread_name_prefix="source")
         self._lock = threading.Lock()
-        self._waiting: OrderedDict[_Line, deque[_Read]] = OrderedDict()
+        self._queues: OrderedDict[_QueueKey, deque[_QueuedRead]] = OrderedDict()
         self._consumers: FairQuota[str] = FairQuota(THREADS_MAX)
         self._sources: FairQuota[str] = FairQuota(THREADS_MAX)
         self._threads = 0
-        self._looking = False
+        self._scale_up_scheduled = False
 
     def read(
-        self, work: Callable[[], Read], *, consumer: str, source: str, timeout_s: float
-    ) -> asyncio.Future[Read]:
-        """Run `work` in a thread, even if the caller stops waiting. Returns its result.
+        self, work: Callable[[], Result], *, consumer: str, source: str, timeout_s: float
+    ) -> asyncio.Future[Result]:
+        """Run `work` in a thread, even if the caller stops waiting.
 
-        consumer: the one that asks. source: name of the dataset that `work` reads. Raises
-        TimeoutError if `work` did not begin within `timeout_s`.
+        Args:
+            source: Name of the dataset that `work` reads.
+
+        Returns:
+            A future for the result. It raises `TimeoutError` if `work` did not start within
+            `timeout_s`.
         """
         loop = asyncio.get_running_loop()
-        done: asyncio.Future[Read] = loop.create_future()
+        done: asyncio.Future[Result] = loop.create_future()
         now_s = loop.time()
         with self._lock:
-            waiting = self._waiting.setdefault(_Line(consumer, source), deque())
-            waiting.append(_Read(work, done, now_s, now_s + timeout_s))
+            queue = self._queues.setdefault(_QueueKey(consumer, source), deque())
+            queue.append(_QueuedRead(work, done, now_s, now_s + timeout_s))
         if not self._threads:
-            self._join(loop)
-        if not self._looking:
-            self._looking = True
-            loop.call_later(LATE_S, self._look, loop)
+            self._start_thread(loop)
+        if not self._scale_up_scheduled:
+            self._scale_up_scheduled = True
+            loop.call_later(SCALE_UP_DELAY_S, self._scale_up, loop)
         return done
 
-    def _look(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Add a thread if those at work do not keep up."""
+    def _scale_up(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Start another thread if the running ones do not keep up."""
         with self._lock:
-            if not self._waiting:
-                self._looking = False
+            if not self._queues:
+                self._scale_up_scheduled = False
                 return
-            asked = [
-                reads[0].asked_s for line, reads in self._waiting.items() if self._has_room(line)
+            queued_times = [
+                reads[0].queued_s
+                for key, reads in self._queues.items()
+                if self._is_within_quota(key)
             ]
-        if asked and self._threads < THREADS_MAX and loop.time() - min(asked) >= LATE_S:
-            self._join(loop)
-        loop.call_later(LATE_S, self._look, loop)
+        if (
+            queued_times
+            and self._threads < THREADS_MAX
+            and loop.time() - min(queued_times) >= SCALE_UP_DELAY_S
+        ):
+            self._start_thread(loop)
+        loop.call_later(SCALE_UP_DELAY_S, self._scale_up, loop)
 
-    def _join(self, loop: asyncio.AbstractEventLoop) -> None:
+    def _start_thread(self, loop: asyncio.AbstractEventLoop) -> None:
         self._threads += 1
-        self._executor.submit(self._work, loop)
+        self._executor.submit(self._run_worker, loop)
 
-    def _left(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Note that a thread has ended. Start another if a read arrived meanwhile."""
+    def _on_thread_exit(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Count a thread as finished, and start another if a read arrived meanwhile."""
         self._threads -= 1
-        if self._waiting and not self._threads:
-            self._join(loop)
+        if self._queues and not self._threads:
+            self._start_thread(loop)
 
-    def _has_room(self, line: _Line) -> bool:
-        return self._consumers.has_room(line.consumer) and self._sources.has_room(line.source)
+    def _is_within_quota(self, key: _QueueKey) -> bool:
+        return self._consumers.has_capacity(key.consumer) and self._sources.has_capacity(key.source)
 
-    def _next(self) -> tuple[_Line, _Read] | None:
-        """Return the next read of the next line that may have another thread."""
+    def _dequeue(self) -> tuple[_QueueKey, _QueuedRead] | None:
+        """Dequeue a read from the first queue whose consumer and source are within quota."""
         with self._lock:
-            for line, reads in self._waiting.items():
-                if self._has_room(line):
-                    self._consumers.take(line.consumer)
-                    self._sources.take(line.source)
+            for key, reads in self._queues.items():
+                if self._is_within_quota(key):
+                    self._consumers.acquire(key.consumer)
+                    self._sources.acquire(key.source)
                     read = reads.popleft()
                     if reads:
-                        self._waiting.move_to_end(line)
+                        self._queues.move_to_end(key)
                     else:
-                        del self._waiting[line]
-                    return line, read
+                        del self._queues[key]
+                    return key, read
         return None
 
-    def _work(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Read until no read waits. Runs in a thread."""
-        with contextlib.suppress(RuntimeError):  # the loop has ended, and so has the node
-            while (found := self._next()) is not None:
-                line, read = found
+    def _run_worker(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Run queued reads until none is eligible. Runs in a thread."""
+        with contextlib.suppress(RuntimeError):  # the event loop is closed: the node has stopped
+            while (dequeued := self._dequeue()) is not None:
+                key, read = dequeued
                 try:
-                    if loop.time() > read.until_s:
+                    if loop.time() > read.deadline_s:
                         raise TimeoutError
-                    settle = partial(_settle, read.done, read.work(), None)
+                    resolve = partial(_resolve, read.done, read.work(), None)
                 except Exception as error:  # noqa: BLE001 - the caller raises it
-                    settle = partial(_settle, read.done, None, error)
+                    resolve = partial(_resolve, read.done, None, error)
                 with self._lock:
-                    self._consumers.give_back(line.consumer)
-                    self._sources.give_back(line.source)
-                loop.call_soon_threadsafe(settle)
-            loop.call_soon_threadsafe(self._left, loop)
+                    self._consumers.release(key.consumer)
+                    self._sources.release(key.source)
+                loop.call_soon_threadsafe(resolve)
+            loop.call_soon_threadsafe(self._on_thread_exit, loop)
 
 
-def _settle(done: asyncio.Future[Any], result: object, error: Exception | None) -> None:
+def _resolve(done: asyncio.Future[Any], result: object, error: Exception | None) -> None:
     if done.cancelled():
         return
     if error is None:

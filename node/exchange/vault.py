@@ -1,23 +1,23 @@
-"""The vault: secrets of a department's exchanges, encrypted on disk: blindings, keys and queries.
+"""The vault: encrypted storage for a department's exchange secrets (blindings, keys, queries).
 
-Once an entry is destroyed, nobody can open its commitments and tags, but every proof on the ledger
-still holds. Entries are encrypted with ChaCha20-Poly1305 (RFC 8439) under a key derived from the
-node's secret. The entry's name is authenticated with it. Names are keyed digests, so the file names
-nobody.
+Once an entry is destroyed, its commitments and tags can no longer be opened, but every proof on the
+ledger remains valid. Values are encrypted with ChaCha20-Poly1305 (RFC 8439) under a key derived
+from the node's secret, with the store key as associated data. Identifiers appear in store keys only
+as keyed hashes, written H() below, so the files identify nobody.
 
-| key                         | value                                                              |
-|-----------------------------|--------------------------------------------------------------------|
-| `x` exchange id             | `ProviderEntry` or `ConsumerEntry`, never rows                              |
-| `k` public key              | the private key of a grant's subject tags                          |
-| `s` secret of a subject     | its tag, and the proof if a query named that person                |
-| `n` secret of a public key  | number of distinct subjects who have tags under it                 |
-| `c` secret of a case, id    | nothing: finds the consumer's exchanges by case number             |
-| `a` secret of an actor, id  | nothing: finds them by the pseudonym of the person who asked       |
-| `f` secret of a grant       | number of its exchanges, and when each field was asked first; JSON |
-| `q` commitment              | a person's question, or an answer to it (`node.privacy.inquiries`)   |
-| `p` secret of a person, id  | nothing: finds her questions by their commitments                  |
-| `u` exchange id             | in the clear: grant id, and the height at which it was prepared    |
-| `e` record id               | in the clear: grant id, and the record, which is to end the grant  |
+| key                       | value                                                            |
+|---------------------------|------------------------------------------------------------------|
+| `x` exchange id           | `ProviderEntry` or `ConsumerEntry`; never rows                   |
+| `k` public key            | private key of a grant's subject tags                            |
+| `s` H(subject)            | the subject's tag, and its proof if a query named the subject    |
+| `n` H(public key)         | number of distinct subjects that are tagged under the key        |
+| `c` H(case), exchange id  | empty: index of the consumer's exchanges by case number          |
+| `a` H(actor), exchange id | empty: index of the consumer's exchanges by actor                |
+| `f` H(grant)              | `FieldUsage` as JSON                                             |
+| `q` commitment            | a data subject's inquiry or its reply (`node.privacy.inquiries`) |
+| `p` H(person), commitment | empty: index of inquiries by person                              |
+| `u` exchange id           | plaintext: grant id and height of an unfinished exchange         |
+| `e` record id             | plaintext: grant id and record of a pending revocation           |
 """
 
 import asyncio
@@ -34,7 +34,7 @@ from cachetools import LRUCache
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
-from contracts.subjects import TAG_BYTES, subject_tag, tag_of, tag_proof
+from contracts.subjects import TAG_BYTES, subject_tag, tag_from_proof, tag_proof
 from ledger.records import Record, parse_record
 from ledger.vrf import VrfKey
 from node.credentials.identity import Identity
@@ -47,8 +47,8 @@ from node.system.files import write_whole
 
 
 @dataclass(frozen=True, slots=True)
-class Unfinished:
-    """An exchange that was under way. since_height: the ledger's height when it was prepared."""
+class UnfinishedExchange:
+    """An exchange in progress. `since_height` is the ledger height when it was prepared."""
 
     grant_id: bytes
     since_height: int
@@ -56,21 +56,21 @@ class Unfinished:
 
 _NONCE_BYTES = 12
 
-WITHOUT = (
-    "Then nobody can open the receipts of earlier exchanges. Data subjects get new tags, which the "
-    "ledger shows, and their limits count anew."
+LOSS_CONSEQUENCES = (
+    "The receipts of earlier exchanges can then no longer be opened. Data subjects get new tags, "
+    "which is visible on the ledger, and limits on subjects start again from zero."
 )
 
-IF_DAMAGED = (
-    "The ledger and this node's keys are whole: keep them. Stop the node, and move this folder "
-    "elsewhere. `concordat-node restore-vault` takes it from a backup. If there is none, put an "
-    f"empty folder there, and start the node. {WITHOUT}"
+CORRUPTION_REMEDY = (
+    "The ledger and this node's keys are intact: keep them. Stop the node and move this "
+    "directory away. Run `concordat-node restore-vault` to restore it from a backup. If there is "
+    f"no backup, create an empty directory and start the node. {LOSS_CONSEQUENCES}"
 )
-"""The remedy for a vault that does not open."""
+"""Remedy for a vault that cannot be opened."""
 
 
 class SubjectTag(NamedTuple):
-    """A subject's tag, 32 bytes, and its proof, 80 bytes or none."""
+    """A subject's 32-byte tag, and its 80-byte proof (empty if not computed)."""
 
     tag: bytes
     proof: bytes = b""
@@ -84,20 +84,21 @@ class TagKey:
     epoch: int
     prover: VrfKey
 
-    def tagged(self, identifier: str, *, proof: bool) -> SubjectTag:
-        """Compute a subject's tag, which takes a quarter of a millisecond, and perhaps its
-        proof."""
+    def compute_tag(self, identifier: str, *, proof: bool) -> SubjectTag:
+        """Compute a subject's tag (about 0.25 ms) and optionally its proof."""
         if not proof:
             return SubjectTag(subject_tag(self.prover, self.grant_id, identifier))
-        made = tag_proof(self.prover, self.grant_id, identifier)
-        return SubjectTag(tag_of(made), made)
+        proof_bytes = tag_proof(self.prover, self.grant_id, identifier)
+        return SubjectTag(tag_from_proof(proof_bytes), proof_bytes)
 
 
 class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"):
-    """The entry of an exchange at its provider's node: all that opens its receipt.
+    """The provider's vault entry for an exchange: the openings of its receipt.
 
-    query: as the consumer sent it. subject_tags: of the answer's data subjects. subjects_epoch: of
-    their key, 0 if the dataset names no subjects.
+    Attributes:
+        query: The query as the consumer sent it.
+        subject_tags: Tags of the response's data subjects.
+        subjects_epoch: Epoch of the tag key, or 0 if the dataset has no subject field.
     """
 
     grant_id: bytes
@@ -110,8 +111,8 @@ class ProviderEntry(msgspec.Struct, frozen=True, array_like=True, tag="provider"
     subjects_epoch: int
 
 
-class NoData(msgspec.Struct, frozen=True, array_like=True):
-    """The reason why a consumer got no data. time_ms: Unix time of its request."""
+class StoredFailure(msgspec.Struct, frozen=True, array_like=True):
+    """Why a consumer received no data. `time_ms` is the Unix time of the request."""
 
     code: str
     detail: str
@@ -119,10 +120,12 @@ class NoData(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
-    """The entry of an exchange at its consumer's node. It grows while the exchange goes on.
+    """The consumer's vault entry for an exchange, filled in as the exchange proceeds.
 
-    app: name of the token that asked. actor: the same, or the pseudonym of a person. tag_proofs:
-    of the people whom the query names.
+    Attributes:
+        app: Name of the requesting token.
+        actor: The same name, or an official's pseudonym.
+        tag_proofs: Proofs for the data subjects that the query names.
     """
 
     grant_id: bytes
@@ -138,349 +141,373 @@ class ConsumerEntry(msgspec.Struct, array_like=True, tag="consumer"):
     response_blinding: bytes | None = None
     subjects_blinding: bytes | None = None
     tag_proofs: bytes | None = None
-    failed: NoData | None = None
+    failed: StoredFailure | None = None
 
 
 Entry = ProviderEntry | ConsumerEntry
 
 _ENTRY = msgspec.msgpack.Decoder(Entry)
 
-Role = Literal["case", "actor"]
-"""The facts by which a consumer finds its exchanges."""
+IndexedAttribute = Literal["case", "actor"]
+"""The attributes by which a consumer's exchanges are indexed."""
 
 
 class SubjectsExhausted(Exception):
-    """An answer is about more people than its grant allows."""
+    """A response has more data subjects than its grant allows."""
 
 
 @dataclass(frozen=True, slots=True)
 class PendingEntry:
-    """A provider's exchange that is about to get its receipt. asked_ms: Unix time of its
-    request."""
+    """A provider entry to persist before its receipt is submitted. `requested_ms` is Unix time."""
 
     exchange_id: bytes
-    unfinished: Unfinished
+    unfinished: UnfinishedExchange
     entry: ProviderEntry
-    asked_ms: int = 0
+    requested_ms: int = 0
 
 
-class FieldsAsked(NamedTuple):
-    """The fields that were asked for under a grant at this node of the provider.
+class FieldUsage(NamedTuple):
+    """Which fields were requested under a grant. Covers this node only, not the provider's others.
 
-    exchanges: number of those that this node began. It does not know which fields the others asked
-    for. first: for each field, the Unix time of the first request for it, and the number of
-    exchanges before that one.
+    Attributes:
+        exchanges: Number of exchanges that this node started.
+        first: For each field, the Unix time of its first request and the number of exchanges before
+            that one.
     """
 
     exchanges: int
     first: Mapping[str, tuple[int, int]]
 
 
-GRANTS_KNOWN = 2_000
-"""Limit of the grants whose fields are remembered in memory."""
+CACHED_GRANTS_MAX = 2_000
+"""Maximum number of grants whose field usage is cached in memory."""
 
 
-MADE = "vault.made"
-"""The file beside a node's keys that remembers that there is a vault, which their secret opens."""
+MARKER_FILE = "vault.made"
+"""Marker file in the key directory, which records that a vault was created for these keys."""
 
 
 def open_vault(path: Path, identity: Identity, *, keys: Path, alarms: Alarms) -> "Vault":
-    """Open the node's vault. A file beside its keys remembers that there is one.
+    """Open or create the node's vault, and write its marker file to the `keys` directory.
 
-    Raises StoreMissing if the vault has vanished, as on a disk that is not mounted. An empty vault
-    in its place would allow exchanges that a grant's limit of data subjects forbids.
+    Raises:
+        StoreMissing: The vault has disappeared, for example because its disk is not mounted.
+            Starting with an empty one would bypass the grants' limits on data subjects.
     """
-    remembered = keys / MADE
-    check_vault_there(path, keys=keys)
+    marker = keys / MARKER_FILE
+    check_vault_exists(path, keys=keys)
     vault = Vault(path, identity, alarms)
-    if not remembered.exists():
-        write_whole(remembered, b"", mode=0o600)
+    if not marker.exists():
+        write_whole(marker, b"", mode=0o600)
     return vault
 
 
-def check_vault_there(path: Path, *, keys: Path) -> None:
-    """Check that a vault that was made is still there. Raises StoreMissing."""
-    if (keys / MADE).exists() and not path.is_dir():
+def check_vault_exists(path: Path, *, keys: Path) -> None:
+    """Raise `StoreMissing` if a vault was created but its directory no longer exists."""
+    if (keys / MARKER_FILE).exists() and not path.is_dir():
         raise StoreMissing(
-            f"{path} is not there, and this node keeps there what opens its receipts",
-            remedy="Is its disk mounted, and node.spool right? Correct that and start the node "
-            "again. If it is lost for good, `concordat-node restore-vault` takes it from a backup. "
-            f"If there is no backup, put an empty folder there. {WITHOUT}",
+            f"{path} is missing; it contains the openings of this node's receipts",
+            remedy=(
+                "Check that its disk is mounted and node.spool is correct, then start the node "
+                "again. If the vault is lost, run `concordat-node restore-vault` to restore it "
+                "from a backup. If there is no backup, create an empty directory. "
+                f"{LOSS_CONSEQUENCES}"
+            ),
         )
 
 
 class Vault:
-    """Encrypted entries by exchange, and the subjects' tags with their keys."""
+    """Stores exchange openings, subject tags and their keys, and data subjects' inquiries.
+
+    The `put_*` and `begin` methods use group commit. They return a future that is done once the
+    write is on disk, or raises `Unavailable` if nothing was stored.
+    """
 
     def __init__(self, path: Path, identity: Identity, alarms: Alarms | None = None) -> None:
-        """Open or create the vault. Raises StoreInUse, StoreCorrupt, Unavailable."""
+        """Open or create the vault.
+
+        Raises:
+            StoreInUse: Another process has it open.
+            StoreCorrupt: The database is corrupt.
+            Unavailable: The disk cannot be accessed.
+        """
         self._identity = identity
-        self._drawing = threading.Lock()
+        self._subject_count_lock = threading.Lock()
         self._cipher = ChaCha20Poly1305(identity.derive("vault"))
-        self._store = SideStore(path, if_damaged=IF_DAMAGED, alarms=alarms)
+        self._store = SideStore(path, if_damaged=CORRUPTION_REMEDY, alarms=alarms)
         self._writer = GroupCommitWriter(self._store.write)
-        self._asked: LRUCache[bytes, FieldsAsked] = LRUCache(GRANTS_KNOWN)
+        self._field_usage: LRUCache[bytes, FieldUsage] = LRUCache(CACHED_GRANTS_MAX)
 
     async def ready(self) -> None:
-        """Prepare the vault for writes, and for reads on the event loop. Raises Unavailable."""
+        """Prepare the vault for writes and for reads on the event loop, or raise `Unavailable`."""
         await self._store.ready()
 
-    def keep(self, exchange_id: bytes, entry: Entry) -> asyncio.Future[None]:
-        """Keep the entry of an exchange. The future is done once it is on disk.
-
-        It raises Unavailable, and then nothing is kept.
-        """
-        changes = self._entry(exchange_id, entry)
+    def put_entry(self, exchange_id: bytes, entry: Entry) -> asyncio.Future[None]:
+        """Store the entry of an exchange. A consumer's entry is indexed by case and actor."""
+        changes = self._encrypt_entry(exchange_id, entry)
         if isinstance(entry, ConsumerEntry):
-            changes[self._index("case", entry.case) + exchange_id] = b""
-            changes[self._index("actor", entry.actor) + exchange_id] = b""
+            changes[self._index_prefix("case", entry.case) + exchange_id] = b""
+            changes[self._index_prefix("actor", entry.actor) + exchange_id] = b""
         return self._writer.write(changes)
 
     def begin(self, exchanges: Sequence[PendingEntry]) -> asyncio.Future[None]:
-        """Keep exchanges of this provider as `keep` does, and note that they are under way."""
+        """Store provider entries, mark their exchanges as unfinished, and update field usage."""
         changes: dict[bytes, bytes | None] = {}
-        asked: dict[bytes, FieldsAsked] = {}
-        for each in exchanges:
-            changes |= self._entry(each.exchange_id, each.entry)
-            height = each.unfinished.since_height.to_bytes(8, "big")
-            changes[b"u" + each.exchange_id] = each.unfinished.grant_id + height
-            asked[each.unfinished.grant_id] = self._count(each)
-        for grant_id, known in asked.items():
-            name = self._fields(grant_id)
-            changes[name] = self._seal(name, json.dumps(known).encode())
+        usage_by_grant: dict[bytes, FieldUsage] = {}
+        for pending in exchanges:
+            changes |= self._encrypt_entry(pending.exchange_id, pending.entry)
+            height = pending.unfinished.since_height.to_bytes(8, "big")
+            changes[b"u" + pending.exchange_id] = pending.unfinished.grant_id + height
+            usage_by_grant[pending.unfinished.grant_id] = self._update_field_usage(pending)
+        for grant_id, usage in usage_by_grant.items():
+            store_key = self._field_usage_key(grant_id)
+            changes[store_key] = self._encrypt(store_key, json.dumps(usage).encode())
         written = self._writer.write(changes)
-        written.add_done_callback(self._begun)
+        written.add_done_callback(self._invalidate_on_failure)
         return written
 
-    def _begun(self, written: asyncio.Future[None]) -> None:
-        """Forget in memory which fields were asked for, if that did not get to disk."""
+    def _invalidate_on_failure(self, written: asyncio.Future[None]) -> None:
+        """Invalidate the field usage cache if the write failed."""
         if not written.cancelled() and written.exception() is not None:
-            self._asked.clear()
+            self._field_usage.clear()
 
-    def fields_asked(self, grant_id: bytes) -> FieldsAsked | None:
-        """Return which fields were asked for under a grant, or None if nobody asked. Blocks."""
-        name = self._fields(grant_id)
-        sealed = self._store.get(name)
-        if sealed is None:
+    def get_field_usage(self, grant_id: bytes) -> FieldUsage | None:
+        """Return which fields were requested under a grant, or None if there are none. Blocking."""
+        store_key = self._field_usage_key(grant_id)
+        ciphertext = self._store.get(store_key)
+        if ciphertext is None:
             return None
-        exchanges, first = json.loads(self._open(name, sealed))
-        return FieldsAsked(
-            exchanges, {field: (at, number) for field, (at, number) in first.items()}
+        exchanges, first = json.loads(self._decrypt(store_key, ciphertext))
+        return FieldUsage(
+            exchanges, {field: (time_ms, number) for field, (time_ms, number) in first.items()}
         )
 
-    def _count(self, begun: PendingEntry) -> FieldsAsked:
-        """Count an exchange, and note the fields that nobody asked for before."""
-        grant_id = begun.unfinished.grant_id
-        known = self._asked.get(grant_id) or self.fields_asked(grant_id) or FieldsAsked(0, {})
-        place = (begun.asked_ms, known.exchanges)
-        first = {**dict.fromkeys(begun.entry.fields, place), **known.first}
-        known = FieldsAsked(known.exchanges + 1, first)
-        self._asked[grant_id] = known
-        return known
+    def _update_field_usage(self, pending: PendingEntry) -> FieldUsage:
+        """Count an exchange, and record the fields that it is the first to request."""
+        grant_id = pending.unfinished.grant_id
+        usage = (
+            self._field_usage.get(grant_id) or self.get_field_usage(grant_id) or FieldUsage(0, {})
+        )
+        first_use = (pending.requested_ms, usage.exchanges)
+        first = {**dict.fromkeys(pending.entry.fields, first_use), **usage.first}
+        usage = FieldUsage(usage.exchanges + 1, first)
+        self._field_usage[grant_id] = usage
+        return usage
 
     def end(self, exchange_id: bytes) -> None:
-        """Note that an exchange was released or voided. That is soon on disk, so that the next
-        start does not void its receipt."""
+        """Mark an exchange as released or voided, so that recovery skips it. Written lazily."""
         self._writer.write_later({b"u" + exchange_id: None})
 
-    def unfinished(self) -> dict[bytes, Unfinished]:
-        """Return the exchanges that were under way when the node ended."""
+    def unfinished(self) -> dict[bytes, UnfinishedExchange]:
+        """Return the exchanges that were in progress at the last shutdown."""
         return {
-            key[1:]: Unfinished(value[:32], int.from_bytes(value[32:], "big"))
+            key[1:]: UnfinishedExchange(value[:32], int.from_bytes(value[32:], "big"))
             for key, value in self._store.scan(b"u")
         }
 
-    def keep_ending(self, grant_id: bytes, record: Record) -> asyncio.Future[None]:
-        """Note that a record is to end a grant. The future is done once that is on disk, or raises
-        Unavailable."""
+    def put_revocation(self, grant_id: bytes, record: Record) -> asyncio.Future[None]:
+        """Store a revocation or suspension until the ledger accepts or rejects it."""
         return self._writer.write({b"e" + record.record_id: grant_id + record.to_bytes()})
 
-    def forget_ending(self, record_id: bytes) -> None:
-        """Note that the ledger has a grant's end, or has refused it."""
+    def delete_revocation(self, record_id: bytes) -> None:
+        """Delete a revocation that the ledger has accepted or rejected. Written lazily."""
         self._writer.write_later({b"e" + record_id: None})
 
-    def endings(self) -> list[tuple[bytes, Record]]:
-        """Return the grants that are to end, each with the record for it."""
+    def pending_revocations(self) -> list[tuple[bytes, Record]]:
+        """Return the pending revocations and suspensions, as grant id and record."""
         return [(value[:32], parse_record(value[32:])) for _, value in self._store.scan(b"e")]
 
-    def open_one(self) -> None:
-        """Open one exchange, if there is any, which shows that the secret fits. Blocks.
+    def check_secret(self) -> None:
+        """Check the node's secret by decrypting one exchange entry, if there is any. Blocking.
 
-        Raises StoreCorrupt.
+        Raises:
+            StoreCorrupt: The entry is corrupt or was encrypted under another secret.
         """
-        name = next(self._store.keys(b"x"), None)
-        if name is not None:
-            self.get(name[1:])
+        store_key = next(self._store.keys(b"x"), None)
+        if store_key is not None:
+            self.get(store_key[1:])
 
-    def forget_unfinished(self) -> None:
-        """Forget which exchanges and ends of grants were under way. Blocks.
+    def clear_recovery_state(self) -> None:
+        """Delete all unfinished markers and pending revocations. Blocking.
 
-        A copy of the vault does not learn how they ended. With these notes, a node that starts on
-        the copy would void receipts whose data has left, and suspend grants again.
+        A copy of the vault never learns their outcome. A node that started from the copy would
+        otherwise void receipts whose data was delivered, and suspend grants again.
         """
         self._store.write({}, (*self._store.keys(b"u"), *self._store.keys(b"e")))
 
     def get(self, exchange_id: bytes) -> Entry | None:
-        """Return the entry of an exchange, or None if there is none (any more)."""
-        name = b"x" + exchange_id
-        sealed = self._store.get(name)
-        return None if sealed is None else _ENTRY.decode(self._open(name, sealed))
+        """Return the entry of an exchange, or None if there is none."""
+        store_key = b"x" + exchange_id
+        ciphertext = self._store.get(store_key)
+        return None if ciphertext is None else _ENTRY.decode(self._decrypt(store_key, ciphertext))
 
-    def requested(
-        self, role: Role, value: str, *, after: bytes = b""
+    def find_requests(
+        self, attribute: IndexedAttribute, value: str, *, after: bytes = b""
     ) -> Iterator[tuple[bytes, ConsumerEntry]]:
-        """Yield the entries of this node's requests under a case number or by an actor, by exchange
-        id. after: the id behind which to begin. Blocks."""
-        prefix = self._index(role, value)
+        """Yield the id and entry of this node's requests with a case number or actor. Blocking.
+
+        Results are ordered by exchange id, and start after the id `after`.
+        """
+        prefix = self._index_prefix(attribute, value)
         for key in self._store.keys(prefix, after=prefix + after):
             entry = self.get(key[len(prefix) :])
             if isinstance(entry, ConsumerEntry):
                 yield key[len(prefix) :], entry
 
-    def holds(self, exchange_id: bytes) -> bool:
-        """Return True if there is an entry of an exchange, of either side of this node."""
+    def has_entry(self, exchange_id: bytes) -> bool:
+        """Return True if the exchange has an entry, as provider or as consumer."""
         return self._store.get(b"x" + exchange_id) is not None
 
-    def tags(
+    def tag_subjects(
         self, key: TagKey, identifiers: Sequence[str], *, proofs: bool, subjects_max: int = 0
     ) -> list[SubjectTag]:
-        """Return the tag of each subject, and its proof if `proofs`. Blocks.
+        """Return each subject's tag, and count new subjects against the limit. Blocking.
 
-        identifiers: each once. Tags are computed on first sight, and then kept. subjects_max: limit
-        of distinct subjects under the key, 0 for none. Raises SubjectsExhausted, and then
-        counts nobody. If a version of the grant lowers the limit below the number seen, it allows
-        no subject any more. A subject counts from its first answer on, even if that was never
-        released.
+        Tags are computed on first use and then stored. A subject counts from its first response on,
+        even if that was never released. If a new grant version lowers the limit below the current
+        count, all subjects are refused.
+
+        Args:
+            identifiers: Distinct subject identifiers.
+            proofs: Whether the tags must include proofs.
+            subjects_max: Maximum number of distinct subjects under the key; 0 for no limit.
+
+        Raises:
+            SubjectsExhausted: The limit would be exceeded. No subject was counted.
         """
-        made: dict[bytes, SubjectTag] = {}
+        computed: dict[bytes, SubjectTag] = {}
         tags: list[SubjectTag] = []
         for identifier in identifiers:
-            name = self._subject(key.prover.public_key, identifier)
-            tagged = self._tagged(name)
-            if tagged is None or (proofs and not tagged.proof):
-                tagged = made[name] = key.tagged(identifier, proof=proofs)
-            tags.append(tagged)
-        if identifiers and (made or subjects_max):
-            with self._drawing:
-                count = self._counted(key, made, subjects_max)
-                if made:
-                    counter = self._counter(key)
-                    puts = {name: self._seal(name, b"".join(each)) for name, each in made.items()}
-                    puts[counter] = self._seal(counter, count.to_bytes(8, "big"))
+            store_key = self._subject_key(key.prover.public_key, identifier)
+            tag = self._get_tag(store_key)
+            if tag is None or (proofs and not tag.proof):
+                tag = computed[store_key] = key.compute_tag(identifier, proof=proofs)
+            tags.append(tag)
+        if identifiers and (computed or subjects_max):
+            with self._subject_count_lock:
+                count = self._count_subjects(key, computed, subjects_max)
+                if computed:
+                    counter = self._counter_key(key)
+                    puts = {
+                        store_key: self._encrypt(store_key, b"".join(computed_tag))
+                        for store_key, computed_tag in computed.items()
+                    }
+                    puts[counter] = self._encrypt(counter, count.to_bytes(8, "big"))
                     self._store.write(puts)
         return tags
 
-    def check_room(self, key: TagKey, identifiers: Iterable[str], subjects_max: int) -> None:
-        """Check that a grant's limit has room for subjects now. Counts nobody. Blocks.
-
-        Raises SubjectsExhausted.
-        """
+    def check_subject_limit(
+        self, key: TagKey, identifiers: Iterable[str], subjects_max: int
+    ) -> None:
+        """Raise `SubjectsExhausted` if the subjects exceed the limit. Counts none. Blocking."""
         if subjects_max:
-            names = [self._subject(key.prover.public_key, each) for each in identifiers]
-            self._counted(key, names, subjects_max)
+            store_keys = [
+                self._subject_key(key.prover.public_key, identifier) for identifier in identifiers
+            ]
+            self._count_subjects(key, store_keys, subjects_max)
 
-    def _counted(self, key: TagKey, names: Iterable[bytes], subjects_max: int) -> int:
-        """Return the number of a key's subjects once these count. Raises SubjectsExhausted."""
-        counter = self._counter(key)
+    def _count_subjects(self, key: TagKey, store_keys: Iterable[bytes], subjects_max: int) -> int:
+        """Return the key's subject count including these, or raise `SubjectsExhausted`."""
+        counter = self._counter_key(key)
         stored = self._store.get(counter)
-        seen = 0 if stored is None else int.from_bytes(self._open(counter, stored), "big")
-        count = seen + sum(self._store.get(name) is None for name in names)
+        seen = 0 if stored is None else int.from_bytes(self._decrypt(counter, stored), "big")
+        count = seen + sum(self._store.get(store_key) is None for store_key in store_keys)
         if subjects_max and count > subjects_max:
             raise SubjectsExhausted(f"the grant allows {subjects_max} subjects in all")
         return count
 
-    def _counter(self, key: TagKey) -> bytes:
+    def _counter_key(self, key: TagKey) -> bytes:
         return b"n" + self._identity.derive("subjects", key.prover.public_key)
 
-    def tag_proof(self, public_key: bytes, identifier: str) -> bytes | None:
-        """Return the proof of a subject's tag, or None if no query named that person. Blocks.
+    def get_tag_proof(self, public_key: bytes, identifier: str) -> bytes | None:
+        """Return a subject's tag proof under a key, or None if no query named it. Blocking."""
+        tag = self._get_tag(self._subject_key(public_key, identifier))
+        return None if tag is None else tag.proof or None
 
-        public_key: of the grant's tags then.
-        """
-        tagged = self._tagged(self._subject(public_key, identifier))
-        return None if tagged is None else tagged.proof or None
-
-    def _tagged(self, name: bytes) -> SubjectTag | None:
-        sealed = self._store.get(name)
-        if sealed is None:
+    def _get_tag(self, store_key: bytes) -> SubjectTag | None:
+        ciphertext = self._store.get(store_key)
+        if ciphertext is None:
             return None
-        entry = self._open(name, sealed)
+        entry = self._decrypt(store_key, ciphertext)
         return SubjectTag(entry[:TAG_BYTES], entry[TAG_BYTES:])
 
-    def keep_tag_key(self, public_key: bytes, seed: bytes) -> asyncio.Future[None]:
-        """Keep the key of a grant's subject tags. The future is done once it is on disk, or raises
-        Unavailable."""
-        name = b"k" + public_key
-        return self._writer.write({name: self._seal(name, seed)})
+    def put_tag_key(self, public_key: bytes, seed: bytes) -> asyncio.Future[None]:
+        """Store the private key of a grant's subject tags."""
+        store_key = b"k" + public_key
+        return self._writer.write({store_key: self._encrypt(store_key, seed)})
 
-    def tag_key(self, public_key: bytes) -> bytes | None:
-        """Return the seed of a key of subject tags, 32 bytes, or None if it is not here."""
-        name = b"k" + public_key
-        sealed = self._store.get(name)
-        return None if sealed is None else self._open(name, sealed)
+    def get_tag_key(self, public_key: bytes) -> bytes | None:
+        """Return the 32-byte seed of a subject tag key, or None if it is not stored."""
+        store_key = b"k" + public_key
+        ciphertext = self._store.get(store_key)
+        return None if ciphertext is None else self._decrypt(store_key, ciphertext)
 
-    def keep_question(self, question: bytes, person: str, content: bytes) -> asyncio.Future[None]:
-        """Keep a person's question, or an answer to it with the question.
-
-        question: the commitment to it. The future is done once it is on disk, or raises
-        Unavailable.
-        """
-        name = b"q" + question
-        changes = {name: self._seal(name, content), self._person(person) + question: b""}
+    def put_inquiry(self, commitment: bytes, person: str, content: bytes) -> asyncio.Future[None]:
+        """Store a data subject's inquiry, or a reply with its inquiry, under its commitment."""
+        store_key = b"q" + commitment
+        changes = {
+            store_key: self._encrypt(store_key, content),
+            self._person_prefix(person) + commitment: b"",
+        }
         return self._writer.write(changes)
 
-    def question(self, question: bytes) -> bytes | None:
-        """Return a question or an answer by the commitment to it, or None without it. Blocks."""
-        name = b"q" + question
-        sealed = self._store.get(name)
-        return None if sealed is None else self._open(name, sealed)
+    def get_inquiry(self, commitment: bytes) -> bytes | None:
+        """Return the inquiry or reply with this commitment, or None. Blocking."""
+        store_key = b"q" + commitment
+        ciphertext = self._store.get(store_key)
+        return None if ciphertext is None else self._decrypt(store_key, ciphertext)
 
-    def questions_of(self, person: str) -> Iterator[bytes]:
-        """Yield a person's questions and the answers to them. Blocks."""
-        prefix = self._person(person)
+    def find_inquiries(self, person: str) -> Iterator[bytes]:
+        """Yield a person's inquiries and their replies. Blocking."""
+        prefix = self._person_prefix(person)
         for key in self._store.keys(prefix):
-            content = self.question(key[len(prefix) :])
+            content = self.get_inquiry(key[len(prefix) :])
             if content is not None:
                 yield content
 
-    def _person(self, person: str) -> bytes:
+    def _person_prefix(self, person: str) -> bytes:
         return b"p" + self._identity.derive("person", person.encode())
 
     def exchanges(self) -> Iterator[tuple[bytes, Entry]]:
-        """Yield each kept exchange of either side, by id. Blocks."""
-        for name, sealed in self._store.scan(b"x"):
-            yield name[1:], _ENTRY.decode(self._open(name, sealed))
+        """Yield the id and entry of every exchange, ordered by id. Blocking."""
+        for store_key, ciphertext in self._store.scan(b"x"):
+            yield store_key[1:], _ENTRY.decode(self._decrypt(store_key, ciphertext))
 
-    def _subject(self, public_key: bytes, identifier: str) -> bytes:
+    def _subject_key(self, public_key: bytes, identifier: str) -> bytes:
         return b"s" + self._identity.derive("subject", public_key, identifier.encode())
 
-    def _fields(self, grant_id: bytes) -> bytes:
+    def _field_usage_key(self, grant_id: bytes) -> bytes:
         return b"f" + self._identity.derive("fields", grant_id)
 
-    def _index(self, role: Role, value: str) -> bytes:
-        return role[:1].encode() + self._identity.derive(role, value.encode())
+    def _index_prefix(self, attribute: IndexedAttribute, value: str) -> bytes:
+        return attribute[:1].encode() + self._identity.derive(attribute, value.encode())
 
-    async def idle(self) -> None:
-        """Write all that is queued, as far as the disk allows it."""
+    async def flush(self) -> None:
+        """Write all queued changes, as far as the disk allows."""
         await self._writer.idle()
 
     def close(self) -> None:
         """Close the vault."""
         self._store.close()
 
-    def _entry(self, exchange_id: bytes, entry: Entry) -> dict[bytes, bytes | None]:
-        name = b"x" + exchange_id
-        return {name: self._seal(name, msgspec.msgpack.encode(entry))}
+    def _encrypt_entry(self, exchange_id: bytes, entry: Entry) -> dict[bytes, bytes | None]:
+        store_key = b"x" + exchange_id
+        return {store_key: self._encrypt(store_key, msgspec.msgpack.encode(entry))}
 
-    def _seal(self, name: bytes, content: bytes) -> bytes:
+    def _encrypt(self, store_key: bytes, content: bytes) -> bytes:
         nonce = secrets.token_bytes(_NONCE_BYTES)
-        return nonce + self._cipher.encrypt(nonce, content, name)
+        return nonce + self._cipher.encrypt(nonce, content, store_key)
 
-    def _open(self, name: bytes, sealed: bytes) -> bytes:
+    def _decrypt(self, store_key: bytes, ciphertext: bytes) -> bytes:
         try:
-            return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], name)
+            return self._cipher.decrypt(
+                ciphertext[:_NONCE_BYTES], ciphertext[_NONCE_BYTES:], store_key
+            )
         except InvalidTag:
             raise StoreCorrupt(
-                f"an entry of {self._store.path} is damaged or under another key",
-                remedy=f"Is secret.key, beside the node's other keys, still the same? {IF_DAMAGED}",
+                f"an entry in {self._store.path} is corrupt or encrypted under another key",
+                remedy=(
+                    "Check that secret.key in the node's key directory is unchanged. "
+                    f"{CORRUPTION_REMEDY}"
+                ),
             ) from None

@@ -13,9 +13,9 @@ from node.exchange.batcher import (
     Batcher,
     CertifiedItem,
 )
-from node.exchange.receipt_lookup import judged
+from node.exchange.receipt_lookup import plan_recovery
 from node.exchange.task_set import TaskSet
-from node.exchange.vault import Unfinished, Vault
+from node.exchange.vault import UnfinishedExchange, Vault
 from node.replica import ports
 from node.runtime.node import Node
 
@@ -59,13 +59,13 @@ class VoidRecorder:
                 self._vault.end(void.exchange_id)
             if not isinstance(outcome, ports.Rejected) or outcome.code not in TRANSIENT_REJECTIONS:
                 return
-            if outcome.code == "key-spent":
+            if outcome.code == "key-disabled":
                 return
             await self._tasks.sleep(RETRY_S)
             if self._tasks.is_stopping:
                 return
 
-    async def _recover(self, unfinished: dict[bytes, Unfinished]) -> None:
+    async def _recover(self, unfinished: dict[bytes, UnfinishedExchange]) -> None:
         """Search the ledger until each exchange is settled or its receipt has expired."""
         expiry_ms = self._node.ledger_clock.now_ms() + VALID_MS
         # Catch up first: exchanges that were acknowledged during the downtime must not be voided.
@@ -78,19 +78,19 @@ class VoidRecorder:
                 return
         while unfinished and not self._tasks.is_stopping:
             height, expired = self._node.events.height, self._node.tip().time_ms > expiry_ms
-            found = await asyncio.to_thread(
-                judged, self._node.store, unfinished, department=self._department
+            plan = await asyncio.to_thread(
+                plan_recovery, self._node.store, unfinished, department=self._department
             )
-            for exchange_id, record_id in found.to_void.items():
+            for exchange_id, record_id in plan.to_void.items():
                 void = Void(exchange_id, record_id, 0, "provider-restarted")
                 self.record(unfinished[exchange_id].grant_id, void)
             for exchange_id in unfinished:
-                may_appear = exchange_id in found.unseen and not expired
-                if exchange_id not in found.to_void and not may_appear:
+                may_appear = exchange_id in plan.without_receipt and not expired
+                if exchange_id not in plan.to_void and not may_appear:
                     self._vault.end(exchange_id)
             unfinished = {
-                exchange_id: Unfinished(unfinished[exchange_id].grant_id, height)
-                for exchange_id in found.unseen
+                exchange_id: UnfinishedExchange(unfinished[exchange_id].grant_id, height)
+                for exchange_id in plan.without_receipt
                 if not expired
             }
             await self._tasks.sleep(RETRY_S)

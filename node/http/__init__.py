@@ -1,14 +1,13 @@
-"""The node's HTTP interface under `/v1`, for the department's own people and apps.
+"""The node's HTTP API under `/v1`, for the department's own users and applications.
 
-Errors are RFC 9457 problems (`problems`). The headers of every answer name the block height and the
-certified checkpoint that it is from. A client reads lists page by page with a cursor. A request
-that writes takes an `Idempotency-Key` and waits until its record is certified. With
-`wait=committed` it waits only until this node has executed the record. With `dry_run=true` it only
-says whether the record would be accepted.
+Errors are RFC 9457 problem details. Every response has headers with the node's block height and its
+latest certified checkpoint. Lists use cursor pagination. A write request accepts an
+`Idempotency-Key` and waits until its record is certified. With `wait=committed` it waits only until
+this node has executed the record. With `dry_run=true` it only reports whether the record would be
+accepted.
 
-Modules: `app` joins all parts · `server` Uvicorn · `middleware` proxy and response headers ·
-`admission` authentication and limits · `access` tokens and roles · `problems` errors · `writing`
-submission of records · `models`, `consortium_models` bodies of requests and answers · `consortium`,
-`catalog`, `grants`, `policies`, `emergencies`, `exchanges`, `bulk`, `records`, `streams`,
-`operations` the routes.
+Start with `app`, which assembles the FastAPI application. A request passes through `middleware`
+(proxy and response headers), `admission` (authentication and limits) and `authorization` (roles) to
+a handler in `routes`. `schemas` defines request and response bodies, `submit` implements the write
+path, and `problems` lists the errors.
 """

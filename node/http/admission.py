@@ -35,7 +35,7 @@ HEALTH_PATHS = ("/healthz", "/readyz")
 """Routes that need neither a token nor a concurrency slot."""
 
 CATALOGUE_PATH = "/catalogue"
-"""The one API route that also serves anonymous clients. It shows more to a token."""
+"""The only API route that also serves anonymous clients. Authenticated clients see more."""
 
 STREAM_PATHS = ("/v1/events", "/v1/openings")
 """Routes whose responses last as long as the client keeps reading."""
@@ -103,27 +103,27 @@ class ConcurrencyLimiter:
         """
         quota = self._quota
         quota.total = self._limit()
-        if not quota.take(principal):
-            held = quota.held(principal)
+        if not quota.acquire(principal):
+            held = quota.usage(principal)
             kind = "too-many-requests" if held else "busy"
             detail = f"too many concurrent {self._kind}; {principal} has {held} in progress"
             raise Problem(kind, detail, retry_after_ms=RETRY_AFTER_MS)
         try:
             yield
         finally:
-            quota.give_back(principal)
+            quota.release(principal)
 
 
 class ConsoleUser(Protocol):
-    """A person who is signed in to the console."""
+    """A user who is signed in to the console."""
 
     @property
-    def service(self) -> Department:
-        """The person's department."""
+    def department(self) -> Department:
+        """The user's department."""
 
     @property
     def token(self) -> Token:
-        """The person's token, or one with the same permissions."""
+        """The user's token, or one with the same permissions."""
 
 
 class ConsoleApp(Protocol):
@@ -132,39 +132,41 @@ class ConsoleApp(Protocol):
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve a page."""
 
-    async def refuse(self, problem: Problem, scope: Scope, receive: Receive, send: Send) -> None:
+    async def send_error_page(
+        self, problem: Problem, scope: Scope, receive: Receive, send: Send
+    ) -> None:
         """Respond with an error page."""
 
-    async def refuse_briefly(
+    async def send_plain_error(
         self, problem: Problem, scope: Scope, receive: Receive, send: Send
     ) -> None:
         """Respond with a plain-text error, which needs no worker thread."""
 
-    def visitor(self, cookies: str) -> ConsoleUser | None:
+    def get_session(self, cookies: str) -> ConsoleUser | None:
         """Return the user whose session is in a Cookie header, or None."""
 
 
 class AdmissionMiddleware:
     """Admits requests to the API and to the console.
 
-    It puts `service` and `token` into the ASGI state of an authenticated API request, and `session`
-    into that of a console request.
+    It stores `department` and `token` in the ASGI state of an authenticated API request, and
+    `session` in that of a console request.
 
     Args:
         api: The application with the API routes.
-        service: The department that runs the node.
+        department: The department that runs the node.
         make_console: Builds the console on first use. None if the console is disabled.
     """
 
     def __init__(
         self,
         api: ASGIApp,
-        service: Department,
+        department: Department,
         make_console: Callable[[Department], Awaitable[ConsoleApp]] | None = None,
     ) -> None:
         self._api = api
-        self._service = service
-        self._node = node = service.node
+        self._department = department
+        self._node = node = department.node
         self._make_console = make_console
         self._console: asyncio.Future[ConsoleApp] | None = None
         self._writes = ConcurrencyLimiter("requests", lambda: node.config.http.requests_max)
@@ -196,9 +198,9 @@ class AdmissionMiddleware:
             with self._slot(scope, None):
                 await self._api(scope, receive, send)
             return
-        service, token = await self._authenticate(path, headers)
-        scope["state"].update(service=service, token=token)
-        with self._slot(scope, holder(service.author.department, token.name)) as principal:
+        department, token = await self._authenticate(path, headers)
+        scope["state"].update(department=department, token=token)
+        with self._slot(scope, holder(department.signer.department, token.name)) as principal:
             if path.startswith(UPLOAD_PREFIX):
                 await self._api(scope, receive, send)
                 return
@@ -207,7 +209,7 @@ class AdmissionMiddleware:
                 body = await self._read_body(headers, receive, bytes_max, principal, slots)
                 # The token may have been revoked while the body was arriving.
                 if (await self._authenticate(path, headers))[1] != token:
-                    raise Problem("unknown-token", f"{token.name} has changed during the request")
+                    raise Problem("unknown-token", f"token {token.name} changed during the request")
                 if body and "json" in headers.get("content-type", "").lower():
                     check_json(body)
                 await self._api(scope, _replay(body, receive), send)
@@ -215,18 +217,18 @@ class AdmissionMiddleware:
     async def _admit_to_console(self, scope: Scope, receive: Receive, send: Send) -> None:
         if self._console is None:
             assert self._make_console is not None
-            self._console = asyncio.ensure_future(self._make_console(self._service))
+            self._console = asyncio.ensure_future(self._make_console(self._department))
         console = await asyncio.shield(self._console)
         headers = Headers(scope=scope)
         cookies = headers.get("cookie", "")
-        user = console.visitor(cookies)
-        name = None if user is None else holder(user.service.author.department, user.token.name)
+        user = console.get_session(cookies)
+        name = None if user is None else holder(user.department.signer.department, user.token.name)
         bytes_max = ANONYMOUS_FORM_BYTES_MAX if user is None else SESSION_FORM_BYTES_MAX
         with ExitStack() as slots:
             try:
                 principal = slots.enter_context(self._slot(scope, name))
             except Problem as problem:
-                await console.refuse_briefly(problem, scope, receive, send)
+                await console.send_plain_error(problem, scope, receive, send)
                 return
             try:
                 check_in_service(self._node, scope["path"])
@@ -234,34 +236,34 @@ class AdmissionMiddleware:
                 check_backfilled(self._node, scope["path"])
                 body = await self._read_body(headers, receive, bytes_max, principal, slots)
                 if user is not None:  # the session may have ended while the body was arriving
-                    scope["state"]["session"] = console.visitor(cookies)
+                    scope["state"]["session"] = console.get_session(cookies)
                 await console(scope, _replay(body, receive), send)
             except Problem as problem:
-                await console.refuse(problem, scope, receive, send)
+                await console.send_error_page(problem, scope, receive, send)
 
     async def _authenticate(self, path: str, headers: Headers) -> tuple[Department, Token]:
         """Return the request's department and token. Raises Problem if it has no valid token."""
         authorization = headers.get("authorization", "")
         if not authorization and self._console is not None and SESSION_API_PATHS.fullmatch(path):
             console = await asyncio.shield(self._console)
-            user = console.visitor(headers.get("cookie", ""))
+            user = console.get_session(headers.get("cookie", ""))
             if user is not None:
-                return user.service, user.token
+                return user.department, user.token
         scheme, _, secret = authorization.partition(" ")
         if scheme.lower() != "bearer" or not secret:
-            raise Problem("no-token", "there is no bearer token")
-        for service in self._service.departments:
-            token = service.tokens.find(secret.strip())
+            raise Problem("no-token", "the request has no bearer token")
+        for department in self._department.departments:
+            token = department.tokens.find(secret.strip())
             if token is None:
                 continue
             if token.expires_at_ms <= self._node.clock.now_ms():
                 raise Problem("expired-token", f"the token {token.name} has expired")
-            return service, token
-        raise Problem("unknown-token", "the token is not one of this node's")
+            return department, token
+        raise Problem("unknown-token", "this node did not issue the token")
 
     @contextmanager
     def _slot(self, scope: Scope, principal: str | None) -> Iterator[str]:
-        """Hold a concurrency slot, and yield whom it is charged to. Raises Problem.
+        """Hold a concurrency slot, and yield the principal that it is charged to.
 
         The connection cap does not evict a connection while it serves an authenticated principal.
         """
@@ -298,7 +300,9 @@ class AdmissionMiddleware:
                 message = await receive()
             except asyncio.CancelledError:
                 # Uvicorn's shutdown timeout has expired. Nothing was done, so a retry is safe.
-                raise Problem("busy", "this node stops", retry_after_ms=RETRY_AFTER_MS) from None
+                raise Problem(
+                    "busy", "this node is shutting down", retry_after_ms=RETRY_AFTER_MS
+                ) from None
             if message["type"] == "http.disconnect":
                 raise ClientDisconnect
             chunk = message.get("body", b"")
@@ -313,7 +317,7 @@ class AdmissionMiddleware:
 
 
 def _body_too_large(bytes_max: int) -> Problem:
-    return Problem("body-too-large", f"a body has at most {bytes_max} bytes")
+    return Problem("body-too-large", f"the request body exceeds {bytes_max} bytes")
 
 
 def _replay(body: bytes, receive: Receive) -> Receive:

@@ -1,4 +1,4 @@
-"""The HTTP application: routes, problems, limits and the headers of every answer."""
+"""Assembles the FastAPI application: routers, shared state and exception handlers."""
 
 import anyio
 from fastapi import APIRouter, FastAPI
@@ -7,16 +7,16 @@ from starlette.exceptions import HTTPException
 from starlette.responses import JSONResponse
 
 from node.errors import StatsNotReady, Unavailable
-from node.http.authorization import Anybody
-from node.http.openapi import PROBLEMS, describe
+from node.http.authorization import AnyRole
+from node.http.openapi import ERROR_RESPONSES, build_openapi
 from node.http.problems import (
     Problem,
-    answer_failure,
-    answer_http,
-    answer_problem,
-    answer_unavailable,
-    answer_uncounted,
-    answer_validation,
+    handle_disk_unavailable,
+    handle_http_exception,
+    handle_problem,
+    handle_stats_not_ready,
+    handle_unexpected_error,
+    handle_validation_error,
 )
 from node.http.routes import (
     bulk,
@@ -43,8 +43,8 @@ from node.http.routing import StrictRoute
 from node.tasks.department import Department
 
 
-def make_routes(service: Department) -> FastAPI:
-    """Make the application with every route, but without the middleware."""
+def create_api(department: Department) -> FastAPI:
+    """Create the application with all routes, but without the middleware."""
     app = FastAPI(
         title="Concordat node",
         version="1",
@@ -53,13 +53,13 @@ def make_routes(service: Department) -> FastAPI:
         openapi_url=None,
         docs_url=None,
         redoc_url=None,
-        redirect_slashes=False,  # an address with / at its end is another one
+        redirect_slashes=False,  # a trailing slash makes a different URL
     )
-    app.state.service = service
-    app.state.steps = events.EventFeed(service)
-    app.state.proofs = anyio.CapacityLimiter(1)
-    app.state.harvests = dcat.DcatCache()
-    parts = (
+    app.state.department = department
+    app.state.event_feed = events.EventFeed(department)
+    app.state.proof_limiter = anyio.CapacityLimiter(1)
+    app.state.dcat_cache = dcat.DcatCache()
+    modules = (
         exchanges,
         records,
         record_batches,
@@ -78,28 +78,28 @@ def make_routes(service: Department) -> FastAPI:
         my_data,
         health,
     )
-    app.include_router(health.open_router)
-    for part in parts:
-        app.include_router(part.router, prefix="/v1", responses=PROBLEMS)
-    app.include_router(data_tracker.router, responses=PROBLEMS)
-    app.include_router(tlog.tlog_router, responses=PROBLEMS)
-    app.include_router(dcat.router, responses=PROBLEMS)
-    app.include_router(_description(app), prefix="/v1")
-    app.add_exception_handler(Problem, answer_problem)
-    app.add_exception_handler(RequestValidationError, answer_validation)
-    app.add_exception_handler(HTTPException, answer_http)
-    app.add_exception_handler(Unavailable, answer_unavailable)
-    app.add_exception_handler(StatsNotReady, answer_uncounted)
-    app.add_exception_handler(Exception, answer_failure)
+    app.include_router(health.public_router)
+    for module in modules:
+        app.include_router(module.router, prefix="/v1", responses=ERROR_RESPONSES)
+    app.include_router(data_tracker.router, responses=ERROR_RESPONSES)
+    app.include_router(tlog.tlog_router, responses=ERROR_RESPONSES)
+    app.include_router(dcat.router, responses=ERROR_RESPONSES)
+    app.include_router(_openapi_router(app), prefix="/v1")
+    app.add_exception_handler(Problem, handle_problem)
+    app.add_exception_handler(RequestValidationError, handle_validation_error)
+    app.add_exception_handler(HTTPException, handle_http_exception)
+    app.add_exception_handler(Unavailable, handle_disk_unavailable)
+    app.add_exception_handler(StatsNotReady, handle_stats_not_ready)
+    app.add_exception_handler(Exception, handle_unexpected_error)
     return app
 
 
-def _description(app: FastAPI) -> APIRouter:
-    """Make the route that returns the OpenAPI document. Like the others, it requires a token."""
+def _openapi_router(app: FastAPI) -> APIRouter:
+    """Create the route that serves the OpenAPI document. Like the others, it requires a token."""
     router = APIRouter(tags=["operations"], route_class=StrictRoute)
 
     @router.get("/openapi.json", include_in_schema=False)
-    def openapi(_: Anybody) -> JSONResponse:
-        return JSONResponse(describe(app))
+    def openapi(_: AnyRole) -> JSONResponse:
+        return JSONResponse(build_openapi(app))
 
     return router

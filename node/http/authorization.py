@@ -1,4 +1,7 @@
-"""Authorization: the role and the scope of a request's token, which admission has authenticated."""
+"""Token authorization: role checks for requests that admission has authenticated.
+
+Also provides the FastAPI dependencies that expand abbreviated IDs in URL paths.
+"""
 
 import re
 from collections.abc import Awaitable, Callable
@@ -10,38 +13,39 @@ from audit.id_prefix import ids_of
 from node.credentials.tokens import Token
 from node.http.problems import Problem
 from node.http.schemas.sharing import ShortId
-from node.roles import READERS, ROLES
+from node.roles import READER_ROLES, ROLES
 from node.tasks.department import Department
 
 
-def service_of(request: Request) -> Department:
-    """Return the parts of the node for the department of the request's token.
-
-    Without a token, they are those of the department that runs the node.
-    """
-    service: Department = request.scope.get("state", {}).get("service") or request.app.state.service
-    return service
+def get_department(request: Request) -> Department:
+    """Return the department of the request's token, or else the one that runs the node."""
+    state = request.scope.get("state", {})
+    department: Department = state.get("department") or request.app.state.department
+    return department
 
 
-async def _service(request: Request) -> Department:
-    return service_of(request)
+async def _department(request: Request) -> Department:
+    return get_department(request)
 
 
-ServiceDep = Annotated[Department, Depends(_service)]
-"""Each dependency costs FastAPI 50 µs a request. So other dependencies call `service_of`."""
+DepartmentDep = Annotated[Department, Depends(_department)]
+"""Each FastAPI dependency costs 50 µs per request, so other dependencies call `get_department`."""
 
 
-def needs(*roles: str) -> Callable[[Request], Awaitable[Token]]:
-    """Make a dependency that requires a token of one of these roles.
+def require_role(*roles: str) -> Callable[[Request], Awaitable[Token]]:
+    """Create a dependency that requires a token with one of these roles.
 
-    It is a coroutine, because the framework runs other functions in a thread for each request.
+    It is a coroutine, because FastAPI would run a plain function in a thread for each request.
     """
 
     async def check(request: Request) -> Token:
         token: Token = request.scope["state"]["token"]
         if token.role not in roles:
             allowed = ", ".join(roles)
-            raise Problem("wrong-role", f"{token.name} is {token.role}; this takes {allowed}")
+            raise Problem(
+                "wrong-role",
+                f"token {token.name} has the role {token.role}; allowed roles: {allowed}",
+            )
         return token
 
     return check
@@ -49,53 +53,58 @@ def needs(*roles: str) -> Callable[[Request], Awaitable[Token]]:
 
 APP_ROLES = ("app", "steward")
 
-Reader = Annotated[Token, Depends(needs(*READERS))]
-Anybody = Annotated[Token, Depends(needs(*ROLES))]
-Portal = Annotated[Token, Depends(needs("portal"))]
-Steward = Annotated[Token, Depends(needs("steward"))]
-Delegate = Annotated[Token, Depends(needs("delegate"))]
-App = Annotated[Token, Depends(needs(*APP_ROLES))]
-Auditor = Annotated[Token, Depends(needs("auditor", "steward"))]
-Asker = Annotated[Token, Depends(needs("app", "steward", "auditor"))]
-Operator = Annotated[Token, Depends(needs("operator"))]
+Reader = Annotated[Token, Depends(require_role(*READER_ROLES))]
+AnyRole = Annotated[Token, Depends(require_role(*ROLES))]
+Portal = Annotated[Token, Depends(require_role("portal"))]
+Steward = Annotated[Token, Depends(require_role("steward"))]
+Delegate = Annotated[Token, Depends(require_role("delegate"))]
+App = Annotated[Token, Depends(require_role(*APP_ROLES))]
+Auditor = Annotated[Token, Depends(require_role("auditor", "steward"))]
+AppOrAuditor = Annotated[Token, Depends(require_role("app", "steward", "auditor"))]
+Operator = Annotated[Token, Depends(require_role("operator"))]
 
 
-# Ids in addresses and bodies: whole ones, or an unambiguous beginning.
-#
-# The command line shows the first 16 characters of an id, and people copy them.
+# IDs in URLs and bodies may be abbreviated to an unambiguous prefix, because the CLI shows only the
+# first 16 characters and users copy them.
 
 
-def whole_id(service: Department, text: str, *, what: str) -> str:
-    """Return the one id that begins with `text`, by this node's store. A whole id is not looked up.
+def resolve_id(department: Department, prefix: str, *, what: str) -> str:
+    """Expand an ID prefix using this node's store. A full ID is returned without a lookup.
 
-    what: "grant", "proposal", "record key" or "record". Raises Problem unless exactly one id fits.
+    Args:
+        what: "grant", "proposal", "record key" or "record".
+
+    Raises:
+        Problem: The prefix is malformed, or does not match exactly one ID.
     """
-    if re.fullmatch("[0-9a-f]{1,64}", text) is None:
-        raise Problem("invalid-request", f"a {what} has an id of up to 64 digits from 0 to f")
-    if len(text) == 64:
-        return text
-    ids = ids_of(service.node.store, text, what=what)
+    if re.fullmatch("[0-9a-f]{1,64}", prefix) is None:
+        raise Problem("invalid-request", f"a {what} ID has up to 64 hexadecimal digits")
+    if len(prefix) == 64:
+        return prefix
+    ids = ids_of(department.node.store, prefix, what=what)
     if not ids:
-        raise Problem("not-found", f"there is no {what} {text}…")
+        raise Problem("not-found", f"there is no {what} {prefix}…")
     if len(ids) > 1:
-        raise Problem("invalid-request", f"{text} means more than one {what}: give more of the id")
+        raise Problem(
+            "invalid-request", f"{prefix} matches more than one {what}; use a longer prefix"
+        )
     return ids[0]
 
 
 async def _grant(request: Request, grant_id: Annotated[ShortId, Path()]) -> str:
-    return whole_id(service_of(request), grant_id, what="grant")
+    return resolve_id(get_department(request), grant_id, what="grant")
 
 
 async def _proposal(request: Request, proposal_id: Annotated[ShortId, Path()]) -> str:
-    return whole_id(service_of(request), proposal_id, what="proposal")
+    return resolve_id(get_department(request), proposal_id, what="proposal")
 
 
 async def _key(request: Request, key: Annotated[ShortId, Path()]) -> str:
-    return whole_id(service_of(request), key, what="record key")
+    return resolve_id(get_department(request), key, what="record key")
 
 
 async def _record(request: Request, record_id: Annotated[ShortId, Path()]) -> str:
-    return whole_id(service_of(request), record_id, what="record")
+    return resolve_id(get_department(request), record_id, what="record")
 
 
 GrantPath = Annotated[str, Depends(_grant)]

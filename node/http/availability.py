@@ -8,7 +8,7 @@ from node.runtime.node import Node
 ALWAYS_SERVED = ("/healthz", "/readyz", "/v1/status", "/v1/metrics", "/v1/openapi.json")
 """Routes that a node still serves when it is out of service."""
 
-NEEDS_HISTORY = re.compile(
+NEEDS_BACKFILL = re.compile(
     r"/v1/(records|blocks|ledger|exchanges|bulk|openings)(/.*)?|/tile/.*"
     r"|/v1/grants/[^/]+/(receipts|history|proof)|/v1/policies/[^/]+/[^/]+"
     r"|/v1/datasets/[^/]+/[^/]+/description|/catalogue"
@@ -19,7 +19,7 @@ NEEDS_HISTORY = re.compile(
 SERVED_DURING_BACKFILL = re.compile(
     r"/v1/(exchanges/[^/]+/rows|records/[0-9a-f]{64}(/inclusion)?|ledger/consistency)"
 )
-"""Exceptions to `NEEDS_HISTORY`: applications need them to fetch and verify a recent exchange."""
+"""Exceptions to `NEEDS_BACKFILL`: applications need them to fetch and verify a recent exchange."""
 
 
 def check_in_service(node: Node, path: str) -> None:
@@ -29,7 +29,7 @@ def check_in_service(node: Node, path: str) -> None:
 
 
 def check_backfilled(node: Node, path: str) -> None:
-    """Raise the Problem `blocks-missing` if this path needs blocks that the node lacks so far."""
+    """Raise the Problem `blocks-missing` if this path needs blocks that are not backfilled yet."""
     missing = node.replica.blocks_missing
-    if missing and NEEDS_HISTORY.fullmatch(path) and not SERVED_DURING_BACKFILL.fullmatch(path):
+    if missing and NEEDS_BACKFILL.fullmatch(path) and not SERVED_DURING_BACKFILL.fullmatch(path):
         raise blocks_missing(missing)

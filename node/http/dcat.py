@@ -1,6 +1,6 @@
-"""Describes datasets in DCAT-AP 3.0.1, the vocabulary of open-data portals in Europe.
+"""Describes datasets in DCAT-AP 3.0.1, the vocabulary of European open-data portals.
 
-rdflib takes long to import. So `node.http.routes.dcat` imports this module once somebody asks.
+rdflib is slow to import, so `node.http.routes.dcat` imports this module on first use.
 """
 
 from collections.abc import Iterable, Iterator
@@ -17,76 +17,97 @@ _RIGHTS = "http://publications.europa.eu/resource/authority/access-right"
 
 
 @dataclass(frozen=True, slots=True)
-class Offered:
-    """A dataset that is offered. publisher: its title. changed_ms: Unix time of its last change."""
+class CatalogueEntry:
+    """A dataset in the catalogue.
+
+    Attributes:
+        publisher: The publisher's display title.
+        changed_ms: Unix time of the last change.
+    """
 
     dataset: Dataset
-    described: Description
+    description: Description
     publisher: str
     changed_ms: int
 
 
-def describe(title: str, base: str, datasets: Iterable[Offered]) -> Graph:
-    """Describe a catalogue. title: of the consortium. base: the node's address, as http://host."""
+def build_graph(title: str, base: str, datasets: Iterable[CatalogueEntry]) -> Graph:
+    """Build the RDF graph of a catalogue.
+
+    Args:
+        title: The consortium's title.
+        base: The node's base URL, such as `http://host`.
+    """
     graph = Graph()
-    catalogue, service, city = (URIRef(f"{base}/{path}") for path in _PATHS)
+    catalogue, service, consortium = (URIRef(f"{base}/{path}") for path in _PATHS)
     graph += [
-        (city, RDF.type, FOAF.Agent),
-        (city, FOAF.name, Literal(title)),
+        (consortium, RDF.type, FOAF.Agent),
+        (consortium, FOAF.name, Literal(title)),
         (catalogue, RDF.type, DCAT.Catalog),
         (catalogue, DCTERMS.title, Literal(title)),
         (catalogue, DCTERMS.description, Literal(f"Datasets that departments share: {title}")),
-        (catalogue, DCTERMS.publisher, city),
+        (catalogue, DCTERMS.publisher, consortium),
         (catalogue, DCAT.service, service),
         (service, RDF.type, DCAT.DataService),
         (service, DCTERMS.title, Literal("Exchanges under a grant")),
         (service, DCAT.endpointURL, service),
         (service, DCAT.endpointDescription, URIRef(f"{base}/v1/openapi.json")),
     ]
-    for each in datasets:
-        about = URIRef(f"{base}/v1/datasets/{each.dataset.publisher}/{each.dataset.offer.name}")
-        graph += [(catalogue, DCAT.dataset, about), (service, DCAT.servesDataset, about)]
-        graph += _dataset(about, service, base, each)
+    for entry in datasets:
+        dataset_uri = URIRef(
+            f"{base}/v1/datasets/{entry.dataset.publisher}/{entry.dataset.offer.name}"
+        )
+        graph += [
+            (catalogue, DCAT.dataset, dataset_uri),
+            (service, DCAT.servesDataset, dataset_uri),
+        ]
+        graph += _dataset_triples(dataset_uri, service, base, entry)
     return graph
 
 
 _PATHS = ("catalogue", "v1/exchanges", "catalogue#publisher")
 
 
-def _dataset(about: URIRef, service: URIRef, base: str, offered: Offered) -> Iterator[_TripleType]:
-    """Yield the statements about one dataset. Each needs a grant, so none is public in DCAT."""
-    known, described = offered.dataset, offered.described
-    publisher = URIRef(f"{base}/catalogue#{known.publisher}")
-    rights = "NON_PUBLIC" if known.offer.sharing == "closed" else "RESTRICTED"
-    changed = datetime.fromtimestamp(offered.changed_ms // 1000, UTC).isoformat()
+def _dataset_triples(
+    dataset_uri: URIRef, service: URIRef, base: str, entry: CatalogueEntry
+) -> Iterator[_TripleType]:
+    """Yield the triples for one dataset. Every dataset needs a grant, so none is public in DCAT."""
+    dataset, description = entry.dataset, entry.description
+    publisher = URIRef(f"{base}/catalogue#{dataset.publisher}")
+    rights = "NON_PUBLIC" if dataset.offer.sharing == "closed" else "RESTRICTED"
+    changed = datetime.fromtimestamp(entry.changed_ms // 1000, UTC).isoformat()
     fields = "\n".join(
         f"{field.name}: {field.meaning}" if field.meaning else field.name
-        for field in described.fields
+        for field in description.fields
     )
-    copy = BNode()
+    distribution = BNode()
     yield from (
         (publisher, RDF.type, FOAF.Agent),
-        (publisher, FOAF.name, Literal(offered.publisher)),
-        (about, RDF.type, DCAT.Dataset),
-        (about, DCTERMS.title, Literal(described.title)),
-        (about, DCTERMS.description, Literal(f"{described.description}\n\n{fields}".strip())),
-        (about, DCTERMS.identifier, Literal(f"{known.publisher}/{known.offer.name}")),
-        (about, DCTERMS.publisher, publisher),
-        (about, DCTERMS.modified, Literal(changed, datatype=XSD.dateTime)),
-        (about, _VERSION, Literal(str(known.version))),
-        (about, DCAT.distribution, copy),
-        (copy, RDF.type, DCAT.Distribution),
-        (copy, DCAT.accessURL, service),
-        (copy, DCAT.accessService, service),
-        *_access(about, rights),
+        (publisher, FOAF.name, Literal(entry.publisher)),
+        (dataset_uri, RDF.type, DCAT.Dataset),
+        (dataset_uri, DCTERMS.title, Literal(description.title)),
+        (
+            dataset_uri,
+            DCTERMS.description,
+            Literal(f"{description.description}\n\n{fields}".strip()),
+        ),
+        (dataset_uri, DCTERMS.identifier, Literal(f"{dataset.publisher}/{dataset.offer.name}")),
+        (dataset_uri, DCTERMS.publisher, publisher),
+        (dataset_uri, DCTERMS.modified, Literal(changed, datatype=XSD.dateTime)),
+        (dataset_uri, _VERSION, Literal(str(dataset.version))),
+        (dataset_uri, DCAT.distribution, distribution),
+        (distribution, RDF.type, DCAT.Distribution),
+        (distribution, DCAT.accessURL, service),
+        (distribution, DCAT.accessService, service),
+        *_access_rights_triples(dataset_uri, rights),
     )
 
 
-def _access(about: URIRef, rights: str) -> Iterator[_TripleType]:
-    """Yield who may use a dataset, as a term of the EU's list and what the list says of it."""
+def _access_rights_triples(dataset_uri: URIRef, rights: str) -> Iterator[_TripleType]:
+    """Yield a dataset's access rights as a term of the EU vocabulary, with its definition."""
     term = URIRef(f"{_RIGHTS}/{rights}")
     yield from (
-        (about, DCTERMS.accessRights, term),
+        (dataset_uri, DCTERMS.accessRights, term),
         (term, RDF.type, DCTERMS.RightsStatement),
         (term, RDF.type, SKOS.Concept),
         (term, SKOS.prefLabel, Literal(rights.lower().replace("_", "-"), lang="en")),

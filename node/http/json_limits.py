@@ -23,7 +23,7 @@ def check_json(body: bytes) -> None:
     """
     brackets = body.count(b"[") + body.count(b"{")
     if max(brackets, body.count(b",")) >= JSON_VALUES_MAX:
-        raise Problem("body-too-large", f"a body of JSON has at most {JSON_VALUES_MAX} values")
+        raise Problem("body-too-large", f"the JSON body exceeds {JSON_VALUES_MAX} values")
     try:
         value = _DECODER.decode(body.decode(json.detect_encoding(body), "surrogatepass"))
         if brackets > JSON_DEPTH_MAX and _is_too_deep(value):
@@ -54,7 +54,7 @@ def _unique_members(pairs: list[tuple[str, object]]) -> dict[str, object]:
     members: dict[str, object] = {}
     for name, value in pairs:
         if name in members:
-            raise Problem("invalid-request", f"an object in the body names {name[:100]!r} twice")
+            raise Problem("invalid-request", f"a JSON object repeats the member {name[:100]!r}")
         members[name] = value
     return members
 

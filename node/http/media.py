@@ -13,12 +13,12 @@ UNBUFFERED = {"X-Accel-Buffering": "no"}
 """Response header that tells a reverse proxy to pass a stream on without buffering it."""
 
 
-def answering(*media_types: str) -> dict[str, Any]:
-    """Describe a route that answers in one of these media types."""
-    content = {each: {"schema": _schema(each)} for each in media_types}
+def produces(*media_types: str) -> dict[str, Any]:
+    """Return the route arguments that declare a response in one of these media types."""
+    content = {media_type: {"schema": _schema(media_type)} for media_type in media_types}
     return {
         "response_class": Response,
-        "responses": {200: {"description": "as asked for", "content": content}},
+        "responses": {200: {"description": "Successful Response", "content": content}},
     }
 
 
@@ -28,10 +28,10 @@ def _schema(media_type: str) -> dict[str, Any]:
     return TEXT if media_type.startswith("text/") else BYTES
 
 
-def taking(*media_types: str) -> dict[str, Any]:
-    """Make the `openapi_extra` of a route that reads its own body, in any of these media types.
+def consumes(*media_types: str) -> dict[str, Any]:
+    """Return the `openapi_extra` of a route that reads a raw body in one of these media types.
 
-    Generated clients know application/octet-stream, and leave out routes that do not take it.
+    Client generators support application/octet-stream, and skip routes that do not accept it.
     """
-    content = {each: {"schema": BYTES} for each in media_types}
+    content = {media_type: {"schema": BYTES} for media_type in media_types}
     return {"requestBody": {"required": True, "content": content}}

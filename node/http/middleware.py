@@ -11,9 +11,9 @@ from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.middleware.proxy_headers import ProxyHeadersMiddleware
 
-from node.config import trusted_networks
+from node.config import parse_trusted_networks
 from node.http.admission import STREAM_PATHS
-from node.http.problems import SAFE_HEADERS, Problem
+from node.http.problems import SECURITY_HEADERS, Problem
 from node.runtime.node import Node
 
 log = structlog.get_logger("concordat")
@@ -35,7 +35,7 @@ class TrustedProxyMiddleware:
 
     def _configure(self, setting: str) -> None:
         self._setting = setting
-        self._networks = trusted_networks(setting)
+        self._networks = parse_trusted_networks(setting)
         self._proxied: ASGIApp = ProxyHeadersMiddleware(  # type: ignore[assignment]
             self._app,  # type: ignore[arg-type]
             [str(network) for network in self._networks],
@@ -108,7 +108,7 @@ class RequestMiddleware:
         node = self._node
         headers = [
             (b"cache-control", b"no-store"),
-            *SAFE_HEADERS,
+            *SECURITY_HEADERS,
             (b"x-request-id", request_id.encode()),
             (b"concordat-height", str(node.events.height).encode()),
             (b"concordat-certified-height", str(node.events.certified_height).encode()),

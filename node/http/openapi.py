@@ -1,7 +1,7 @@
-"""The OpenAPI document of the interface, from which clients are generated.
+"""Builds the OpenAPI document from which clients are generated.
 
-The framework describes routes and models. This module adds and corrects the rest for generators:
-the token, one schema of problems for all answers, the form of a query, and integer bounds as
+FastAPI describes the routes and models. This module adds what client generators need besides: the
+security scheme, one shared schema for errors, the schema of a query, and integer bounds as
 integers.
 """
 
@@ -32,12 +32,14 @@ VALUE: Schema = {"type": ["string", "integer", "boolean"]}
 
 QUERY: Schema = {
     "type": "object",
-    "description": "Which rows: those that fit each condition, or `all`. http-api.md explains it.",
+    "description": "Selects the rows that match every condition, or `all` rows. See http-api.md.",
     "additionalProperties": False,
     "properties": {
         "where": {
             "type": "object",
-            "description": "By field: a value, or values by operator: =, <, <=, >, >= or in.",
+            "description": (
+                "By field name: a value, or a map from operator (=, <, <=, >, >=, in) to value."
+            ),
             "additionalProperties": {
                 "anyOf": [
                     VALUE,
@@ -56,15 +58,15 @@ QUERY: Schema = {
     },
 }
 
-TYPED: dict[tuple[str, str], Schema] = {
+PROPERTY_OVERRIDES: dict[tuple[str, str], Schema] = {
     ("ExchangeRequestBody", "query"): QUERY,
     ("ExchangeSummary", "query"): QUERY,
     ("GrantView", "limits"): {"$ref": "#/components/schemas/GrantLimits"},
     ("PendingView", "request"): {"$ref": "#/components/schemas/GrantRequestBody"},
 }
-"""Schemas of members that the framework describes only as objects of any kind."""
+"""Schemas of properties that FastAPI describes only as arbitrary objects."""
 
-PROBLEMS: dict[int | str, Schema] = {
+ERROR_RESPONSES: dict[int | str, Schema] = {
     status: {
         "description": description,
         "content": {MEDIA_TYPE: {"schema": {"$ref": "#/components/schemas/Problem"}}},
@@ -74,68 +76,70 @@ PROBLEMS: dict[int | str, Schema] = {
         (401, "no valid token"),
         (403, "not allowed"),
         (404, "not found"),
-        (405, "the address does not take this method; Allow says which it takes"),
+        (405, "method not allowed; the Allow header lists the supported ones"),
         (409, "conflict"),
         (413, "too large"),
         (422, "invalid or refused"),
-        (429, "the token has taken its share"),
+        (429, "rate or concurrency limit exceeded"),
         (502, "the exchange failed"),
         (503, "busy, or no leader"),
-        (504, "outcome not known in time"),
+        (504, "timed out; the outcome is unknown"),
     )
 }
-"""Error answers that any route may give."""
+"""Error responses that any route may return."""
 
-OPEN = ("/healthz", "/readyz")
+PUBLIC_PATHS = ("/healthz", "/readyz")
 """Routes that need no token."""
 
 
 _BOUNDS = ("minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum")
 
 
-def describe(app: FastAPI) -> Schema:
-    """Return the complete OpenAPI document. Does not change the framework's own."""
-    described = copy.deepcopy(app.openapi())
-    schemas = described["components"]["schemas"]
+def build_openapi(app: FastAPI) -> Schema:
+    """Return the complete OpenAPI document, without modifying FastAPI's own copy."""
+    document = copy.deepcopy(app.openapi())
+    schemas = document["components"]["schemas"]
     schemas["Problem"] = PROBLEM
-    for (holder, member), schema in TYPED.items():
-        schemas[holder]["properties"][member] = schema
-    described["components"]["securitySchemes"] = {
+    for (model, member), schema in PROPERTY_OVERRIDES.items():
+        schemas[model]["properties"][member] = schema
+    document["components"]["securitySchemes"] = {
         "token": {
             "type": "http",
             "scheme": "bearer",
-            "description": "made with `concordat-node token add`",
+            "description": "Created with `concordat-node token add`.",
         }
     }
-    described["security"] = [{"token": []}]
-    paths = described["paths"]
-    for path in OPEN:
+    document["security"] = [{"token": []}]
+    paths = document["paths"]
+    for path in PUBLIC_PATHS:
         for operation in paths[path].values():
             operation["security"] = []
     paths["/catalogue"]["get"]["security"] = [{}, {"token": []}]
-    _share_wait(described)
-    _make_integers(described)
-    return described
+    _deduplicate_wait_schema(document)
+    _convert_bounds_to_int(document)
+    return document
 
 
-def _share_wait(described: Schema) -> None:
-    """Use one schema for the query `wait` in every route that writes."""
-    for operations in described["paths"].values():
+def _deduplicate_wait_schema(document: Schema) -> None:
+    """Make all write routes reference one schema for the `wait` query parameter."""
+    for operations in document["paths"].values():
         for operation in operations.values():
-            for each in operation.get("parameters", ()):
-                if each["name"] == "wait":
-                    described["components"]["schemas"]["Wait"] = each["schema"] | {"title": "Wait"}
-                    each["schema"] = {"$ref": "#/components/schemas/Wait"}
+            for parameter in operation.get("parameters", ()):
+                if parameter["name"] == "wait":
+                    document["components"]["schemas"]["Wait"] = parameter["schema"] | {
+                        "title": "Wait"
+                    }
+                    parameter["schema"] = {"$ref": "#/components/schemas/Wait"}
 
 
-def _make_integers(value: Any) -> None:
-    """Write whole bounds as integers: some parsers ignore or misread a float."""
+def _convert_bounds_to_int(value: Any) -> None:
+    """Convert whole-number bounds to integers, because some parsers ignore or misread floats."""
     if isinstance(value, dict):
-        for name, part in value.items():
-            if name in _BOUNDS and isinstance(part, float) and part.is_integer():
-                value[name] = int(part)
+        for name, child in value.items():
+            if name in _BOUNDS and isinstance(child, float) and child.is_integer():
+                value[name] = int(child)
             else:
-                _make_integers(part)
+                _convert_bounds_to_int(child)
     elif isinstance(value, list):
-        for part in value:
-            _make_integers(part)
+        for child in value:
+            _convert_bounds_to_int(child)

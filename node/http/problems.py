@@ -1,4 +1,4 @@
-"""Errors of the HTTP interface as RFC 9457 problems: type, status and remedy."""
+"""The API's errors as RFC 9457 problem details, and the exception handlers that return them."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -13,179 +13,200 @@ from starlette.routing import compile_path
 
 from contracts.refusals import REFUSALS
 from node.exchange.error_codes import FAILURES
-from node.http.schemas.sharing import SPELLINGS
+from node.http.schemas.sharing import PATTERN_DESCRIPTIONS
 
 MEDIA_TYPE = "application/problem+json"
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
-    """A kind of problem: its HTTP status, its meaning and its remedy."""
+class ProblemType:
+    """A problem type: its HTTP status, its meaning and its remedy."""
 
     status: int
     meaning: str
     remedy: str
 
 
-PROBLEMS: dict[str, Kind] = {
-    "no-token": Kind(
-        401, "The request carries no bearer token.", "Send `Authorization: Bearer <token>`."
+PROBLEMS: dict[str, ProblemType] = {
+    "no-token": ProblemType(
+        401, "The request has no bearer token.", "Send `Authorization: Bearer <token>`."
     ),
-    "unknown-token": Kind(
-        401, "No such token at this node.", "Ask the node's operator for a token."
+    "unknown-token": ProblemType(
+        401, "This node does not know the token.", "Ask the node's operator for a token."
     ),
-    "expired-token": Kind(401, "The token has expired.", "Ask the node's operator for a new one."),
-    "sign-in-failed": Kind(
+    "expired-token": ProblemType(
+        401, "The token has expired.", "Ask the node's operator for a new one."
+    ),
+    "sign-in-failed": ProblemType(
         403,
-        "The department's sign-in did not confirm who you are.",
-        "Open the page again, and sign in within a quarter of an hour.",
+        "The department's identity provider did not confirm your identity.",
+        "Open the page again, and sign in within 15 minutes.",
     ),
-    "sign-in-refused": Kind(
+    "sign-in-refused": ProblemType(
         403,
-        "The person's ID token does not count here.",
-        "Let her sign in again, for this portal.",
+        "The person's ID token is not accepted here.",
+        "Have the person sign in to this portal again.",
     ),
-    "looked-too-often": Kind(
+    "lookup-rate-limited": ProblemType(
         429,
-        "The same person has looked 30 times within an hour.",
-        "Look again an hour after the first time.",
+        "The same person has requested the access log 30 times within an hour.",
+        "Try again one hour after the first request.",
     ),
-    "asked-too-often": Kind(
+    "inquiry-rate-limited": ProblemType(
         429,
-        "You have asked this office many questions.",
-        "Wait for its answers, and ask again later.",
+        "You have sent too many inquiries to this department.",
+        "Wait for its replies, and try again later.",
     ),
-    "own-sign-in-failed": Kind(
+    "citizen-sign-in-failed": ProblemType(
         401,
-        "Your sign-in did not work.",
-        "Sign in again. If it stays so, ask the office that runs this page for help.",
+        "Your sign-in failed.",
+        "Sign in again. If the problem persists, contact the department that runs this page.",
     ),
-    "office-silent": Kind(
-        502, "The office does not answer now.", "Nothing was sent. Try again later."
+    "department-unavailable": ProblemType(
+        502, "The department is not responding.", "Nothing was sent. Try again later."
     ),
-    "provider-failed": Kind(
+    "identity-provider-failed": ProblemType(
         502,
-        "The department's sign-in does not work.",
+        "The department's identity provider is not working.",
         "Sign in with a token, or ask the node's operator: the settings are under [console].",
     ),
-    "wrong-role": Kind(
+    "wrong-role": ProblemType(
         403,
-        "The token's role may not do this.",
-        "Use a token of one of the roles named: `concordat-node token add` makes it.",
+        "The token's role does not allow this operation.",
+        "Use a token with one of the listed roles. `concordat-node token add` creates one.",
     ),
-    "outside-scope": Kind(
-        403, "The token is limited to other datasets.", "Ask for a token that names this dataset."
+    "outside-scope": ProblemType(
+        403,
+        "The token is limited to other datasets.",
+        "Ask for a token whose scope includes this dataset.",
     ),
-    "not-found": Kind(404, "There is nothing under this address.", "Check the address or id."),
-    "no-source": Kind(
+    "not-found": ProblemType(404, "The requested resource does not exist.", "Check the URL or ID."),
+    "no-source": ProblemType(
         404,
-        "No source feeds a dataset of this name.",
-        "Name it in node.toml under [sources], then `systemctl reload concordat`.",
+        "No source is configured for this dataset.",
+        "Add it to node.toml under [sources], then run `systemctl reload concordat`.",
     ),
-    "source-failed": Kind(
+    "source-failed": ProblemType(
         502,
         "The dataset's source cannot be read.",
-        "Ask the node's operator: `concordat-node doctor` says why.",
+        "Ask the node's operator. `concordat-node doctor` shows the cause.",
     ),
-    "wrong-method": Kind(405, "The address does not take this method.", "See /v1/openapi.json."),
-    "invalid-request": Kind(
+    "method-not-allowed": ProblemType(
+        405, "The URL does not support this method.", "See /v1/openapi.json."
+    ),
+    "invalid-request": ProblemType(
         422,
-        "Something in the request is missing, or has another form than it should.",
-        "Correct what is named.",
+        "A value in the request is missing or invalid.",
+        "Correct the listed values.",
     ),
-    "body-too-large": Kind(413, "The body is larger than this node takes.", "Send less at once."),
-    "already-changed": Kind(
+    "body-too-large": ProblemType(
+        413, "The request body exceeds this node's limit.", "Send less data per request."
+    ),
+    "edit-conflict": ProblemType(
         409,
         "This has changed since the page was opened.",
-        "Read what is new before you decide.",
+        "Review the changes before you decide.",
     ),
-    "too-many-requests": Kind(
+    "too-many-requests": ProblemType(
         429,
-        "This token has as many requests under way as it may.",
-        "Wait for answers before you ask for more, and try again after the time in Retry-After.",
+        "This token has reached its limit of concurrent requests.",
+        "Wait for pending responses, and retry after the time in Retry-After.",
     ),
-    "own-key": Kind(
+    "key-in-use": ProblemType(
         409,
-        "This node signs the department's records with the key.",
-        "Revoke the old key: `concordat-node key` shows this node's. If that was stolen, replace "
-        "it with `concordat-node record-key new` and --recover.",
+        "This node uses the key to sign the department's records.",
+        "Revoke the old key instead; `concordat-node key` shows the one in use. If that one was "
+        "stolen, replace it with `concordat-node record-key new` and --recover.",
     ),
-    "key-reused": Kind(
+    "idempotency-key-reused": ProblemType(
         409,
-        "The Idempotency-Key was used for other content.",
-        "Use a new key for a new request, the same one for a retry only.",
+        "The Idempotency-Key was already used for a different request.",
+        "Use a new key for each new request. Reuse a key only to retry.",
     ),
-    "refused": Kind(422, "The contracts refuse the record.", "Correct what `detail` names."),
-    "denied": Kind(403, "The provider refuses the exchange.", "Correct what `detail` names."),
-    "exchange-failed": Kind(
+    "refused": ProblemType(
+        422, "The contracts refused the record.", "Correct the error described in `detail`."
+    ),
+    "denied": ProblemType(
+        403, "The provider denied the exchange.", "Correct the error described in `detail`."
+    ),
+    "exchange-failed": ProblemType(
         502,
-        "The exchange did not come about; nothing was handed over.",
-        "Try again; if it stays so, ask the provider's operator.",
+        "The exchange failed, and no data was delivered.",
+        "Try again. If the problem persists, contact the provider's operator.",
     ),
-    "unknown-outcome": Kind(
+    "unknown-outcome": ProblemType(
         504,
-        "The record was submitted, and its outcome was not known in time.",
-        "Ask again with the same Idempotency-Key, or look for the record by its id.",
+        "The record was submitted, but the request timed out before its outcome was known.",
+        "Retry with the same Idempotency-Key, or look up the record by its ID.",
     ),
-    "not-recorded": Kind(
+    "access-not-logged": ProblemType(
         503,
-        "Nothing is shown, because the ledger has not certified the record of this look.",
-        "Try again. If it stays so, GET /readyz says what the ledger waits for.",
+        "No data is shown, because the ledger has not certified the audit record of this access.",
+        "Try again. If the problem persists, GET /readyz shows what is blocking the ledger.",
     ),
-    "busy": Kind(
+    "busy": ProblemType(
         503,
-        "The node has too much under way, or stops.",
-        "Try again after the time in Retry-After.",
+        "The node is overloaded or shutting down.",
+        "Retry after the time in Retry-After.",
     ),
-    "no-leader": Kind(
+    "no-leader": ProblemType(
         503,
-        "No majority of the nodes can be reached to confirm the read.",
+        "A majority of the nodes could not be reached to confirm the read.",
         "Try again, or read without consistent=true.",
     ),
-    "out-of-service": Kind(
+    "out-of-service": ProblemType(
         503,
-        "This node's key is spent, or its version is too old for the ledger's rules. It serves "
-        "nothing.",
-        "Use another node of the department. The operator installs a newer version, or enrols a "
-        "new node with `concordat-node replace-identity`, or, if this one is retired, with "
-        "`concordat-node init` and `--join` in a new folder. GET /readyz says which.",
+        "This node is out of service: its key is disabled, or its version is too old for the "
+        "ledger's rules.",
+        "Use another node of the department. GET /readyz shows what the operator has to do: "
+        "install a newer version, enrol a new node with `concordat-node replace-identity`, or, "
+        "if this node is retired, run `concordat-node init` and `--join` in a new directory.",
     ),
-    "blocks-missing": Kind(
+    "blocks-missing": ProblemType(
         503,
-        "This node is new, and the older blocks that the answer needs are still to come.",
-        "Ask another node of the consortium, or try again: `blocks_missing` in GET /v1/status "
-        "falls to 0.",
+        "This node is new, and is still backfilling the older blocks that this request needs.",
+        "Use another node of the consortium, or retry when `blocks_missing` in GET /v1/status "
+        "reaches 0.",
     ),
-    "not-counted": Kind(
+    "statistics-not-ready": ProblemType(
         503,
-        "This node has not counted yet who reads data, or does not count it.",
-        "Try again in a minute. If it stays so, ask the node's operator: a node counts only with "
-        "`console.enabled = true`.",
+        "This node's usage statistics are not ready yet, or are disabled.",
+        "Try again in a minute. If the problem persists, ask the node's operator: statistics "
+        "require `console.enabled = true`.",
     ),
-    "disk-unavailable": Kind(
+    "disk-unavailable": ProblemType(
         503,
-        "The node cannot write to its disk, or read from it; nothing was done.",
-        "Ask the node's operator: `alarms` in GET /v1/status and the node's log name the disk.",
+        "The node cannot read from or write to its disk. The request had no effect.",
+        "Ask the node's operator. `alarms` in GET /v1/status and the node's log identify the disk.",
     ),
-    "internal-error": Kind(
-        500, "The node failed on this request.", "Report it with the time of the request."
+    "internal-error": ProblemType(
+        500,
+        "The node failed to process this request.",
+        "Report the error, with the time of the request.",
     ),
 }
-"""Problems by kind, which is the last part of their `type`."""
+"""Problem types by name. The name is the last part of the `type` URN."""
 
-SAFE_HEADERS = (
+SECURITY_HEADERS = (
     (b"x-content-type-options", b"nosniff"),
     (b"referrer-policy", b"no-referrer"),
     (b"content-security-policy", b"default-src 'none'; frame-ancestors 'none'"),
     (b"cross-origin-resource-policy", b"same-origin"),
 )
-"""Headers of every answer. They forbid browsers to run, guess, frame or embed it."""
+"""Security headers for every response: no script execution, MIME sniffing, framing or embedding."""
 
 TYPE_PREFIX = "urn:concordat:problem:"
 
 
 class Problem(Exception):
-    """An error that is answered as a problem. code: of the refusal that caused it, if any."""
+    """An error that is returned to the client as problem details.
+
+    Attributes:
+        kind: A key of `PROBLEMS`.
+        code: The code of the underlying refusal or exchange failure, if any.
+        retry_after_ms: Sets the `Retry-After` header.
+        extra: Additional members of the response body.
+    """
 
     def __init__(
         self,
@@ -204,14 +225,14 @@ class Problem(Exception):
         self.extra = extra
 
     def content(self) -> dict[str, Any]:
-        """Return the members of the answer."""
-        known = PROBLEMS[self.kind]
+        """Return the response body."""
+        problem_type = PROBLEMS[self.kind]
         content: dict[str, Any] = {
             "type": TYPE_PREFIX + self.kind,
-            "title": known.meaning,
-            "status": known.status,
+            "title": problem_type.meaning,
+            "status": problem_type.status,
             "detail": self.detail,
-            "remedy": known.remedy,
+            "remedy": problem_type.remedy,
         }
         if self.code is not None:
             content["code"] = self.code
@@ -223,100 +244,104 @@ class Problem(Exception):
         return content | self.extra
 
     def response(self) -> JSONResponse:
-        """Make the answer."""
-        known = PROBLEMS[self.kind]
+        """Build the HTTP response."""
+        problem_type = PROBLEMS[self.kind]
         headers = {}
         if self.retry_after_ms is not None:
             headers["Retry-After"] = str(max(1, self.retry_after_ms // 1000))
-        if known.status == 401:
+        if problem_type.status == 401:
             headers["WWW-Authenticate"] = 'Bearer realm="concordat"'
-        return JSONResponse(self.content(), known.status, headers, MEDIA_TYPE)
+        return JSONResponse(self.content(), problem_type.status, headers, MEDIA_TYPE)
 
 
 def blocks_missing(count: int) -> Problem:
-    """Return the problem of a node that lacks this number of older blocks."""
+    """Return the problem for a node that has `count` older blocks left to backfill."""
     return Problem(
-        "blocks-missing", f"{count} older blocks are still to come", retry_after_ms=10_000
+        "blocks-missing", f"{count} older blocks are not backfilled yet", retry_after_ms=10_000
     )
 
 
-async def answer_problem(_: Request, error: Exception) -> JSONResponse:
-    """Answer a `Problem`."""
+async def handle_problem(_: Request, error: Exception) -> JSONResponse:
+    """Handle a `Problem`."""
     assert isinstance(error, Problem)
     return error.response()
 
 
-_IN_ADDRESS = (("dry_run",), ("timeout_ms",), ("wait",))
-"""Query parameters that people put into a body."""
+_QUERY_ONLY = (("dry_run",), ("timeout_ms",), ("wait",))
+"""Query parameters that clients often put into the body by mistake."""
 
 _NO_JSON = "send Content-Type: application/json"
-"""The fault of a body that is still bytes when its model checks it."""
+"""The message for a body that reached validation as unparsed bytes."""
 
 
-FAULTS_MAX = 10
-"""Limit of the faults that an answer names. The others are counted."""
+ERRORS_MAX = 10
+"""Maximum validation errors listed in a response. The rest are only counted."""
 
-FAULT_LENGTH_MAX = 1_000
-"""Limit of the characters that an answer repeats of a field's name, and of its fault."""
+ERROR_LENGTH_MAX = 1_000
+"""Maximum length of a field name or message that a response echoes."""
 
 
-async def answer_validation(request: Request, error: Exception) -> JSONResponse:
-    """Answer a request that does not fit its model. Names the first faulty fields."""
+async def handle_validation_error(request: Request, error: Exception) -> JSONResponse:
+    """Handle a validation failure by listing the first invalid fields."""
     assert isinstance(error, RequestValidationError)
-    found = [each for fault in error.errors() for each in _members(request, fault)]
-    faults = [
-        {
-            "field": ".".join(str(part) for part in fault["loc"])[:FAULT_LENGTH_MAX],
-            "fault": _fault(fault)[:FAULT_LENGTH_MAX],
-        }
-        for fault in found[:FAULTS_MAX]
+    violations = [
+        each for violation in error.errors() for each in _expand_missing_body(request, violation)
     ]
-    detail = "; ".join(f"{fault['field']}: {fault['fault']}" for fault in faults)
-    if len(found) > FAULTS_MAX:
-        detail += f"; and {len(found) - FAULTS_MAX} more"
-    return Problem("invalid-request", detail, faults=faults).response()
+    errors = [
+        {
+            "field": ".".join(str(part) for part in violation["loc"])[:ERROR_LENGTH_MAX],
+            "message": _error_message(violation)[:ERROR_LENGTH_MAX],
+        }
+        for violation in violations[:ERRORS_MAX]
+    ]
+    detail = "; ".join(f"{violation['field']}: {violation['message']}" for violation in errors)
+    if len(violations) > ERRORS_MAX:
+        detail += f"; and {len(violations) - ERRORS_MAX} more"
+    return Problem("invalid-request", detail, errors=errors).response()
 
 
-def _members(request: Request, fault: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the missing members if the whole body is missing, else the fault itself."""
-    if fault["loc"] != ("body",) or fault["type"] != "missing":
-        return [fault]
+def _expand_missing_body(request: Request, violation: dict[str, Any]) -> list[dict[str, Any]]:
+    """Expand the error for a missing body into one error per required field."""
+    if violation["loc"] != ("body",) or violation["type"] != "missing":
+        return [violation]
     _, missing = request.scope["route"].body_field.validate({}, loc=("body",))
-    return missing or [fault]
+    return missing or [violation]
 
 
-def _fault(fault: Mapping[str, Any]) -> str:
-    """Describe a field's fault for a person."""
-    if isinstance(fault.get("input"), bytes):
+def _error_message(violation: Mapping[str, Any]) -> str:
+    """Return a readable message for a validation error."""
+    if isinstance(violation.get("input"), bytes):
         return _NO_JSON
-    if fault.get("type") == "json_invalid":
-        return f"the JSON is malformed after this many characters: {fault['ctx']['error']}"
-    if fault.get("type") == "extra_forbidden" and fault["loc"][1:] in _IN_ADDRESS:
-        return f"it belongs in the address, as ?{fault['loc'][1]}="
-    spelling = SPELLINGS.get(fault.get("ctx", {}).get("pattern", ""))
-    return fault["msg"] if spelling is None else f"Value should be {spelling}"
+    if violation.get("type") == "json_invalid":
+        return f"malformed JSON at this offset: {violation['ctx']['error']}"
+    if violation.get("type") == "extra_forbidden" and violation["loc"][1:] in _QUERY_ONLY:
+        return f"this belongs in the URL, as ?{violation['loc'][1]}="
+    expected = PATTERN_DESCRIPTIONS.get(violation.get("ctx", {}).get("pattern", ""))
+    return violation["msg"] if expected is None else f"Value should be {expected}"
 
 
-async def answer_http(request: Request, error: Exception) -> JSONResponse:
-    """Answer errors of the framework, including a Problem that it met while it read the body."""
+async def handle_http_exception(request: Request, error: Exception) -> JSONResponse:
+    """Handle FastAPI's own errors, including a Problem raised while it read the body."""
     assert isinstance(error, HTTPException)
     if isinstance(error.__cause__, Problem):
         return error.__cause__.response()
     if error.status_code == 405:
-        allowed = ", ".join(sorted(_methods(request)))
-        answer = Problem("wrong-method", f"{request.method} is not among: {allowed}").response()
-        answer.headers["Allow"] = allowed
-        return answer
+        allowed = ", ".join(sorted(_allowed_methods(request)))
+        response = Problem(
+            "method-not-allowed", f"{request.method} is not allowed; use {allowed}"
+        ).response()
+        response.headers["Allow"] = allowed
+        return response
     if error.status_code != 404:
         return Problem("invalid-request", str(error.detail)).response()
     path = request.url.path
     if path.endswith("/"):
-        return Problem("not-found", "no address ends with /: is an id or a name empty?").response()
-    return Problem("not-found", f"there is no address {path[:FAULT_LENGTH_MAX]}").response()
+        return Problem("not-found", "no route ends with /; is an ID or a name empty?").response()
+    return Problem("not-found", f"there is no route {path[:ERROR_LENGTH_MAX]}").response()
 
 
-def _methods(request: Request) -> set[str]:
-    """Return the methods that the routes of the request's address take together."""
+def _allowed_methods(request: Request) -> set[str]:
+    """Return all methods that the request's path supports."""
     methods: set[str] = set()
     for route in iter_route_contexts(request.app.routes):
         if route.path and compile_path(route.path)[0].match(request.url.path):
@@ -324,16 +349,18 @@ def _methods(request: Request) -> set[str]:
     return methods
 
 
-async def answer_unavailable(_: Request, __: Exception) -> JSONResponse:
-    """Answer after a disk failed. Only the operator learns which one."""
+async def handle_disk_unavailable(_: Request, __: Exception) -> JSONResponse:
+    """Handle a disk failure, without revealing to the client which disk failed."""
     return Problem("disk-unavailable", "see the node's alarms", retry_after_ms=10_000).response()
 
 
-async def answer_uncounted(_: Request, __: Exception) -> JSONResponse:
-    """Answer a question about tallies that the node does not have."""
-    return Problem("not-counted", "there are no tallies", retry_after_ms=60_000).response()
+async def handle_stats_not_ready(_: Request, __: Exception) -> JSONResponse:
+    """Handle a request for usage statistics that the node does not have."""
+    return Problem(
+        "statistics-not-ready", "usage statistics are not available", retry_after_ms=60_000
+    ).response()
 
 
-async def answer_failure(_: Request, __: Exception) -> JSONResponse:
-    """Answer after an unforeseen error. The traceback goes to the node's log."""
+async def handle_unexpected_error(_: Request, __: Exception) -> JSONResponse:
+    """Handle an unexpected error. The traceback goes to the node's log."""
     return Problem("internal-error", "see the node's log").response()

@@ -6,20 +6,20 @@ from typing import Any
 from fastapi import Request, Response
 from fastapi.routing import APIRoute
 
-from node.http.parameters import check_names, declared_names
+from node.http.parameters import check_query_names, declared_query_names
 
 
 class StrictRoute(APIRoute):
-    """Rejects unknown and repeated query parameters: a misspelt `dry_run` would write."""
+    """Rejects unknown and repeated query parameters, so that a misspelt `dry_run` cannot write."""
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
         """Return FastAPI's handler, preceded by the check."""
         handle = super().get_route_handler()
-        names = declared_names(self.dependant)
+        names = declared_query_names(self.dependant)
 
         async def handle_checked(request: Request) -> Response:
             if request.scope["query_string"]:
-                check_names(request, names)
+                check_query_names(request, names)
             return await handle(request)
 
         return handle_checked

@@ -1,4 +1,4 @@
-"""The path of a request that writes: make or parse a signed record, submit it, wait, answer."""
+"""The write path: build or parse a signed record, submit it and wait for the outcome."""
 
 import re
 import unicodedata
@@ -15,7 +15,7 @@ from contracts.emergencies import EmergencyReview
 from contracts.grants import GrantDecision
 from contracts.refusals import REFUSALS
 from contracts.registry import CONTRACTS
-from ledger.codec import Format, text_fault
+from ledger.codec import Format, text_error
 from ledger.errors import Malformed
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from node.credentials.record_signer import KeyReused, UnsignedRecord
@@ -30,26 +30,27 @@ from node.tasks.department import Department
 WaitQuery = Annotated[
     Literal["certified", "committed"],
     Query(
-        description="certified: answer once enough voters have signed the block; "
-        "committed: once this node has executed it"
+        description=(
+            "certified: respond once enough voters have signed the block; committed: respond "
+            "once this node has executed it"
+        )
     ),
 ]
 DryRunQuery = Annotated[
-    bool, Query(description="only say whether the record would be accepted now, and why not")
+    bool, Query(description="only report whether the record would be accepted now, and if not, why")
 ]
-KeyHeader = Annotated[
+IdempotencyKeyHeader = Annotated[
     str | None,
     Header(
         alias="Idempotency-Key",
         max_length=200,
-        description="a retry with the same key gets the answer of the first try",
+        description="a retry with the same key returns the response of the first attempt",
     ),
 ]
 
 
 class WriteOptions(BaseModel):
-    """The options of a write: which certainty to wait for, whether to write, and its
-    Idempotency-Key."""
+    """The options of a write request: what to wait for, dry run, and the idempotency key."""
 
     wait: Wait
     dry_run: bool
@@ -59,71 +60,87 @@ class WriteOptions(BaseModel):
 async def write_options(
     wait: WaitQuery = "certified",
     dry_run: DryRunQuery = False,
-    idempotency_key: KeyHeader = None,
+    idempotency_key: IdempotencyKeyHeader = None,
 ) -> WriteOptions:
-    """Collect the two queries and the header that every writing route takes."""
+    """Collect the query parameters and the header that every write route accepts."""
     return WriteOptions(wait=wait, dry_run=dry_run, key=idempotency_key)
 
 
 Options = Annotated[WriteOptions, Depends(write_options)]
 
 
-Completing: TypeAlias = Callable[[Any], Format]
-"""Completes a body of which the client leaves something to the node. Takes the body of the first
-try with the same key, or None, and repeats its content."""
+BodyFactory: TypeAlias = Callable[[Any], Format]
+"""Builds a record body for which the node fills in defaults.
+
+It receives the body of the first attempt with the same idempotency key, or None, so that a retry
+can reuse the same defaults.
+"""
 
 
 async def write(
-    service: Department,
+    department: Department,
     token: Token,
     options: WriteOptions,
     *,
     kind: str,
-    body: Format | Completing,
+    body: Format | BodyFactory,
     document: bytes | None = None,
 ) -> WriteResult | DryRunResult:
-    """Write a record of this kind to the ledger. Raises Problem."""
+    """Build and sign a record of this kind, submit it and wait for the outcome.
+
+    Raises:
+        Problem: The record is invalid or refused, the node is busy, or the wait timed out.
+    """
 
     def draft() -> UnsignedRecord:
-        said = body if isinstance(body, Format) else body(_first(service, token, options, kind))
-        return UnsignedRecord(kind=kind, body=said, actor=token.name, document=document)
+        content = (
+            body
+            if isinstance(body, Format)
+            else body(_first_attempt_body(department, token, options, kind))
+        )
+        return UnsignedRecord(kind=kind, body=content, actor=token.name, document=document)
 
     try:
-        return await _build_and_submit(service, draft(), options)
+        return await _build_and_submit(department, draft(), options)
     except Problem as problem:
         if problem.code != "expired" and (problem.code != "replayed" or options.key is None):
             raise
-    # If it expired, a first try was repeated late, or this node's clock was behind the last block:
-    # build it anew. If it was replayed, a try from before a restart has reached the ledger since:
-    # answer with that.
-    return await _build_and_submit(service, draft(), options)
+    # "expired": the retry came late, or this node's clock was behind the last block, so rebuild the
+    # record. "replayed": an attempt from before a restart has since reached the ledger, so return
+    # its result.
+    return await _build_and_submit(department, draft(), options)
 
 
-def _first(service: Department, token: Token, options: WriteOptions, kind: str) -> Format | None:
-    """Return the body of the first try with this key, if it was of this kind."""
+def _first_attempt_body(
+    department: Department, token: Token, options: WriteOptions, kind: str
+) -> Format | None:
+    """Return the body of the first attempt with this idempotency key, if its kind matches."""
     if options.dry_run or options.key is None:
         return None
-    header = service.author.first_try(token.name, options.key)
+    header = department.signer.first_try(token.name, options.key)
     if header is None or header.kind != kind:
         return None
     body: Format = CONTRACTS[kind].body.decode(bytes(header.body))
     return body
 
 
-REPEATED_MIN = 4
-"""Characters of the shortest value that the reason of a look must not repeat."""
+SECRET_LENGTH_MIN = 4
+"""Minimum length of a value that counts as leaked if the reason for an access contains it."""
 
 ReasonQuery = Annotated[
     str,
     Query(
         max_length=500,
-        description="why you look: every member reads it on the ledger, so name no person",
+        description=(
+            "reason for this access; every member can read it on the ledger, so do not identify "
+            "anyone"
+        ),
     ),
 ]
 
 
-async def record_look(
-    service: Department,
+async def log_data_access(
+    department: Department,
     token: Token,
     reason: str,
     *,
@@ -131,84 +148,96 @@ async def record_look(
     about: bytes | None = None,
     secret: Any = None,
 ) -> None:
-    """Return once the ledger has certified the record of a look, before anything is shown.
+    """Write an audit record for an access to personal data, and wait until it is certified.
 
-    act: as in `contracts.admin_events.AdminEvent`. about: id of the grant or exchange, None for
-    several. secret: values, in lists and dicts. If the reason repeats one, the ledger gets no
-    reason. An error instead would let people test values without a record. Raises Problem if the
-    ledger does not certify the record in time.
+    Call this before returning the data.
+
+    Args:
+        act: The event type, as in `contracts.admin_events.AdminEvent`.
+        about: ID of the grant or exchange, or None for several.
+        secret: Sensitive values, nested in lists and dicts. If the reason contains one, the record
+            is written without a reason. Returning an error instead would let callers probe for
+            values without leaving a record.
+
+    Raises:
+        Problem: The reason is invalid, or the record was not certified in time.
     """
-    fault = text_fault(reason)
-    if fault is not None:
-        raise Problem("invalid-request", f"reason: {fault}")
-    if await run_in_threadpool(_repeats, reason, secret):
+    error = text_error(reason)
+    if error is not None:
+        raise Problem("invalid-request", f"reason: {error}")
+    if await run_in_threadpool(_contains_secret, reason, secret):
         reason = ""
     body = AdminEvent(act, () if about is None else (about.hex(),), reason)
     options = WriteOptions(wait="certified", dry_run=False, key=None)
     try:
-        await write(service, token, options, kind="node.act", body=body)
+        await write(department, token, options, kind="node.admin-event", body=body)
     except Problem as problem:
         if problem.kind in ("invalid-request", "refused"):
-            raise  # another try would fail, too
-        raise Problem("not-recorded", problem.detail, retry_after_ms=1_000) from None
+            raise  # a retry would fail too
+        raise Problem("access-not-logged", problem.detail, retry_after_ms=1_000) from None
 
 
-def _values(value: Any) -> Iterator[str]:
-    """Yield the texts and numbers in nested lists and dicts, without the dicts' keys."""
+def _flatten(value: Any) -> Iterator[str]:
+    """Yield the strings and numbers in nested lists and dicts, ignoring dict keys."""
     if isinstance(value, dict | list | tuple):
-        for each in value.values() if isinstance(value, dict) else value:
-            yield from _values(each)
+        for child in value.values() if isinstance(value, dict) else value:
+            yield from _flatten(child)
     elif value is not None and not isinstance(value, bool):
         yield str(value)
 
 
-def _repeats(text: str, secret: Any) -> bool:
-    """Return True if a text has one of some values as whole words, however both are spaced and
-    punctuated. Blocks if there are many.
+def _contains_secret(text: str, secret: Any) -> bool:
+    """Return whether `text` contains a secret value as whole words, ignoring spaces and
+    punctuation.
 
-    Shorter values than REPEATED_MIN name nobody, except in scripts such as Chinese. These have
-    names of two characters, and no spaces.
+    Values shorter than `SECRET_LENGTH_MIN` identify nobody, except in scripts such as Chinese,
+    which have two-character names and no spaces. Blocks if there are many values.
     """
-    text = _even(text)
+    text = _normalize(text)
     letters = "".join(filter(str.isalnum, text))
-    for value in _values(secret):
-        signs = "".join(filter(str.isalnum, _even(value)))
-        if not signs or signs not in letters:
+    for value in _flatten(secret):
+        characters = "".join(filter(str.isalnum, _normalize(value)))
+        if not characters or characters not in letters:
             continue
-        if not signs.isascii() and len(signs) > 1:
+        if not characters.isascii() and len(characters) > 1:
             return True
-        words = r"[\W_]*".join(signs)
-        found = re.search(rf"(?<![^\W_]){words}(?![^\W_])", text)
-        if found is not None and len(value) >= REPEATED_MIN:
+        pattern = r"[\W_]*".join(characters)
+        match = re.search(rf"(?<![^\W_]){pattern}(?![^\W_])", text)
+        if match is not None and len(value) >= SECRET_LENGTH_MIN:
             return True
     return False
 
 
-def _even(text: str) -> str:
+def _normalize(text: str) -> str:
     return unicodedata.normalize("NFKC", text).casefold()
 
 
 async def _build_and_submit(
-    service: Department, draft: UnsignedRecord, options: WriteOptions
+    department: Department, draft: UnsignedRecord, options: WriteOptions
 ) -> WriteResult | DryRunResult:
     key = None if options.dry_run else options.key
     idempotency = None if key is None else (draft.actor, key)
     try:
-        record = service.author.build(draft, idempotency=idempotency)
+        record = department.signer.build(draft, idempotency=idempotency)
     except KeyReused:
-        raise Problem("key-reused", f"{options.key} stands for another request") from None
+        raise Problem(
+            "idempotency-key-reused", f"{options.key} was used for another request"
+        ) from None
     except (Malformed, ValueError) as error:
         raise Problem("invalid-request", str(error)) from None
-    return await submit(service, record, draft.actor, wait=options.wait, dry_run=options.dry_run)
+    return await submit(department, record, draft.actor, wait=options.wait, dry_run=options.dry_run)
 
 
-async def take_record(
-    service: Department, raw: bytes, token: Token, *, wait: Wait, dry_run: bool
+async def submit_signed(
+    department: Department, raw: bytes, token: Token, *, wait: Wait, dry_run: bool
 ) -> WriteResult | DryRunResult:
-    """Submit a record that this department has signed itself. Raises Problem.
+    """Parse and submit a record that the client has signed.
 
-    Any node takes other departments' ballots and changes of keys: a department's host must not be
-    able to hold them back.
+    Every node also accepts other departments' ballots and key changes, so that a department's host
+    cannot censor them.
+
+    Raises:
+        Problem: The record is malformed, belongs to another department, or was not accepted.
     """
     if len(raw) > RECORD_BYTES_MAX:
         raise Problem("body-too-large", f"a record has at most {RECORD_BYTES_MAX} bytes")
@@ -217,74 +246,87 @@ async def take_record(
     except Malformed as error:
         raise Problem("refused", str(error), code="malformed-record") from None
     contract = CONTRACTS.get(record.header.kind)
-    is_own = record.header.department == service.author.department
+    is_own = record.header.department == department.signer.department
     if not is_own and (contract is None or contract.by_host):
-        raise Problem("wrong-role", f"this node takes records of {service.author.department} only")
-    return await submit(service, record, token.name, wait=wait, dry_run=dry_run)
+        raise Problem(
+            "wrong-role", f"this node only accepts records of {department.signer.department}"
+        )
+    return await submit(department, record, token.name, wait=wait, dry_run=dry_run)
 
 
 async def submit(
-    service: Department,
+    department: Department,
     record: Record,
     sender: str,
     *,
     wait: Wait,
     dry_run: bool,
 ) -> WriteResult | DryRunResult:
-    """Submit a signed record and wait for it. Raises Problem.
+    """Submit a signed record and wait for the outcome.
 
-    sender: the token that submits it.
+    If the record ends or suspends a grant, the node immediately stops releasing data under that
+    grant (promise P2), unless the ledger would refuse the record.
 
-    If the record ends or suspends a grant, the node releases nothing more under that grant from now
-    on (promise P2). A record that the ledger would refuse stops nothing.
+    Args:
+        sender: Name of the submitting token.
+
+    Raises:
+        Problem: The record is refused, the node is busy, or the wait timed out.
     """
     if dry_run:
-        return would_be(service, record)
-    ended = None
-    if record.header.kind in STOPPING and would_be(service, record).allowed:
+        return dry_run_record(department, record)
+    grant_id = None
+    if record.header.kind in GRANT_STOPPING_KINDS and dry_run_record(department, record).allowed:
         body = CONTRACTS[record.header.kind].body.decode(bytes(record.header.body))
-        ended = ended_by(record.header.kind, body)
-    if ended is None:
-        return await _submit(service, record, sender, wait=wait)
-    async with stopping(service, ended, record):
-        return await _submit(service, record, sender, wait=wait)
+        grant_id = stopped_grant_id(record.header.kind, body)
+    if grant_id is None:
+        return await _submit(department, record, sender, wait=wait)
+    async with block_releases(department, grant_id, record):
+        return await _submit(department, record, sender, wait=wait)
 
 
-async def _submit(service: Department, record: Record, sender: str, *, wait: Wait) -> WriteResult:
-    timeout_s = service.node.config.http.wait_timeout_ms / 1000
-    [outcome] = await service.node.submit_all(
-        [record], wait=wait, timeout_s=timeout_s, sender=holder(service.author.department, sender)
+async def _submit(
+    department: Department, record: Record, sender: str, *, wait: Wait
+) -> WriteResult:
+    timeout_s = department.node.config.http.wait_timeout_ms / 1000
+    [outcome] = await department.node.submit_all(
+        [record],
+        wait=wait,
+        timeout_s=timeout_s,
+        sender=holder(department.signer.department, sender),
     )
     if isinstance(outcome, ports.Accepted):
         return WriteResult(
             record_id=record.record_id.hex(),
             height=outcome.height,
             leaf_index=outcome.leaf_index,
-            certified=service.node.events.certified_height >= outcome.height,
+            certified=department.node.events.certified_height >= outcome.height,
         )
     if isinstance(outcome, OutcomeUnknown):
         raise Problem(
             "unknown-outcome",
-            f"record {record.record_id.hex()} is on its way",
+            f"record {record.record_id.hex()} is still pending",
             retry_after_ms=1_000,
             record_id=record.record_id.hex(),
         )
-    raise refused(outcome, record_id=record.record_id.hex())
+    raise rejection_problem(outcome, record_id=record.record_id.hex())
 
 
-STOPPING = ("grant.revoke", "grant.suspend", "emergency.review")
-"""Kinds of records that may end or suspend a grant. Each is submitted alone."""
+GRANT_STOPPING_KINDS = ("grant.revoke", "grant.suspend", "emergency.review")
+"""Record kinds that may end or suspend a grant. They cannot be submitted in a batch."""
 
 
 @asynccontextmanager
-async def stopping(service: Department, grant_id: bytes, record: Record) -> AsyncIterator[None]:
-    """Release nothing under a grant while this node submits `record` (promise P2).
+async def block_releases(
+    department: Department, grant_id: bytes, record: Record
+) -> AsyncIterator[None]:
+    """Block releases under a grant while the record that ends or suspends it is submitted (P2).
 
-    The record ends or suspends the grant. Afterwards the ledger itself forbids releases. If the
-    outcome is not known in time, the node goes on submitting the record, also after a restart. The
-    stop stays until the ledger has the record or refuses it.
+    Once the record is committed, the ledger itself forbids releases. If the wait times out, the
+    node keeps resubmitting the record, even after a restart, and releases stay blocked until the
+    ledger accepts or refuses it.
     """
-    service.provider.revocations.pending.begin(grant_id)
+    department.provider.revocations.pending.begin(grant_id)
     known_outcome = False
     try:
         yield
@@ -294,25 +336,25 @@ async def stopping(service: Department, grant_id: bytes, record: Record) -> Asyn
         raise
     finally:
         if known_outcome:
-            service.provider.revocations.pending.end(grant_id)
+            department.provider.revocations.pending.end(grant_id)
         else:
-            with suppress(Unavailable):  # the node's alarm names the disk
-                await service.provider.revocations.resubmit(grant_id, record)
+            with suppress(Unavailable):  # the node's alarm reports the failed disk
+                await department.provider.revocations.resubmit(grant_id, record)
 
 
-def ended_by(kind: str, body: Format) -> bytes | None:
-    """Return the grant that a record of this kind ends or suspends, or None."""
+def stopped_grant_id(kind: str, body: Format) -> bytes | None:
+    """Return the ID of the grant that this record ends or suspends, or None."""
     if kind in ("grant.revoke", "grant.suspend"):
-        assert isinstance(body, GrantDecision), "the kind's body"
+        assert isinstance(body, GrantDecision), "the body matches the kind"
         return body.grant_id
     if isinstance(body, EmergencyReview) and body.verdict == "unjustified":
         return body.grant_id
     return None
 
 
-def would_be(service: Department, record: Record) -> DryRunResult:
+def dry_run_record(department: Department, record: Record) -> DryRunResult:
     """Check whether the next block would accept the record."""
-    refusal = service.node.replica.would_refuse(record)
+    refusal = department.node.replica.would_refuse(record)
     if refusal is None:
         return DryRunResult(allowed=True)
     return DryRunResult(
@@ -323,7 +365,7 @@ def would_be(service: Department, record: Record) -> DryRunResult:
     )
 
 
-def refused(outcome: ports.Rejected, **extra: Any) -> Problem:
+def rejection_problem(outcome: ports.Rejected, **extra: Any) -> Problem:
     """Return the problem for a record that was not accepted."""
     if outcome.code == "busy":
         return Problem("busy", outcome.detail, retry_after_ms=outcome.retry_after_ms or 1_000)

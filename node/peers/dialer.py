@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 import aiohappyeyeballs
 
-from node.config import check_address
+from node.config import parse_address
 from node.errors import LocalizedText
 
 Address = tuple[int, Any]
@@ -133,7 +133,7 @@ class Dialer:
         """
         found: list[Address] = []
         for name in dict.fromkeys((self.address, self.told or self.address)):
-            host, port = check_address("peer", name)
+            host, port = parse_address("peer", name)
             known_s = LOOKUP_S if self._good is None and not found else KNOWN_S
             try:
                 found += await names.addresses(host, port, timeout_s=known_s, peer=self._peer)

@@ -7,7 +7,7 @@ from typing import Any
 
 from consensus.messages import PROTOCOL_VERSION
 from ledger.errors import Malformed
-from node.config import check_address
+from node.config import parse_address
 from node.peers.dialer import DialFailure, Resolver
 from node.peers.events import Peer, PeerEvents
 from node.peers.frames import (
@@ -84,7 +84,7 @@ class PeerNetwork:
             earlier=earlier or {},
             now_ms=now_ms,
         )
-        self._listen = check_address("listen", listen)
+        self._listen = parse_address("listen", listen)
         self._limits = limits or PeerLimits()
         self._handlers = handlers
         self._connections = {peer.node_id: PeerConnection(peer, self._limits) for peer in peers}

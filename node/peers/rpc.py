@@ -14,9 +14,9 @@ import contextlib
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 
-from contracts.consortium import node
+from contracts.consortium import get_node
 from contracts.state import View
-from ledger.codec import text_fault
+from ledger.codec import text_error
 from ledger.errors import Malformed
 from ledger.types import NodeId
 from node.peers.coalescing_writer import CoalescingWriter
@@ -86,7 +86,7 @@ def method_of(name: str, department: str) -> str:
 
 def method_at(view: View, node_id: bytes, name: str, department: str) -> str:
     """Return the name of a department's RPC at a node, which is its own or its host's."""
-    known = node(view, NodeId(node_id))
+    known = get_node(view, NodeId(node_id))
     is_own = known is not None and known.department == department
     return name if is_own else method_of(name, department)
 
@@ -113,7 +113,7 @@ async def whole(chunks: AsyncGenerator[bytes, None], bytes_max: int) -> bytes:
         async for chunk in chunks:
             answer += chunk
             if len(answer) > bytes_max:
-                raise RpcError("malformed-answer", "it is too long")
+                raise RpcError("malformed-response", "it is too long")
     return bytes(answer)
 
 
@@ -435,4 +435,4 @@ def _is_full(writer: asyncio.StreamWriter) -> bool:
 
 def _sendable(detail: str) -> str:
     """Return a handler's text within the rules for text. A broken rule would end the connection."""
-    return detail if text_fault(detail) is None else ascii(detail)
+    return detail if text_error(detail) is None else ascii(detail)

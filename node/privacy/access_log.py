@@ -1,13 +1,14 @@
-"""The way in which a department shows people the uses of their data.
+"""Serves data subjects their access log: who used their data, with proofs.
 
-A person looks through the portal of a department that ballots named (`contracts.issuers`). The
-portal's node asks each provider for the dataset `uses-of-data`, with her sign-in. That is an
-exchange like any other: it needs a grant, and leaves a receipt, which she sees at her next look.
+A person signs in at the portal of a department that governance has approved (`contracts.issuers`).
+The portal's node requests the dataset `access-log` from each provider, with the person's ID
+token. That is an ordinary exchange: it needs a grant, and leaves a receipt that appears in the
+person's access log next time.
 
-    portal ── sign-in ──> provider    checks the sign-in, proves all uses in its newest index
-       └───── sign-in ──> consumers   say the case, and whether an official asked (`TOLD`)
+    portal ── ID token ──> provider    verifies it, and proves all accesses in its latest index
+       └───── ID token ──> consumers   report the case, and whether an official acted
 
-Nobody computes anything about deferred uses: no index has them.
+Accesses under deferred grants are in no index, so nothing is computed about them.
 """
 
 import asyncio
@@ -27,11 +28,11 @@ from audit.usage_index import (
     proven_uses,
     receipt_of,
 )
-from contracts.catalogue import PEOPLES_USES, Description, Field, Query, SourceField
-from contracts.consortium import speaks_for
-from contracts.exchanges import SIGN_IN_MAX, ExchangeRequest
-from contracts.grants import grant
-from contracts.usage_index import COVERED, disclosed
+from contracts.catalogue import ACCESS_LOG_DATASET, Description, Field, Query, SourceField
+from contracts.consortium import may_act_for
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX, ExchangeRequest
+from contracts.grants import get_grant
+from contracts.usage_index import COVERED_GRANTS_KEY, is_disclosed
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.store_keys import Get, read_number
@@ -39,11 +40,11 @@ from ledger.types import Hash, Identifier, NodeId
 from ledger.vrf import VrfKey
 from node.errors import Unavailable
 from node.exchange.errors import SignInRefused
-from node.exchange.openings import people_named
+from node.exchange.openings import queried_subjects
 from node.exchange.subject_tags import TagKeys
 from node.exchange.vault import ConsumerEntry, ProviderEntry, Vault
 from node.peers.rpc import Part, RpcError
-from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, signed_in
+from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, verify_id_token
 from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import Column, Row, Source, SourceUnavailable
@@ -51,45 +52,57 @@ from node.system.threads import in_thread
 
 DESCRIPTION = Description(
     title="Uses of people's data",
-    description="Shows people who used their data here. It answers only the person who has signed "
-    "in, or who represents her.",
+    description=(
+        "Shows people who used their data in this department. It is served only to the signed-in "
+        "person or their representative."
+    ),
     fields=(
-        Field("part", "text", "a part of the list with its proofs"),
+        Field("part", "text", "a part of the access log with its proofs"),
         Field("person", "text", "the person's identifier"),
     ),
     subject_field="person",
 )
-"""The dataset that a department publishes for it."""
+"""Description of the access log dataset that each department publishes."""
 
-TOLD = "told-uses"
-"""The method: takes UseDetailsRequest. Returns what this department knows of its own requests."""
+DETAILS_METHOD = "access-details"
+"""Name of the RPC that returns a consumer's `AccessDetails` for an `AccessDetailsRequest`."""
 
-TOLD_MAX = 1_000
-"""Limit of the exchanges about which one question asks."""
+DETAILS_EXCHANGES_MAX = 1_000
+"""Maximum number of exchanges in one `AccessDetailsRequest`."""
 
-TOLD_BYTES_MAX = 1024 * 1024
-"""Limit of the answer, in bytes."""
+DETAILS_BYTES_MAX = 1024 * 1024
+"""Maximum size of its response."""
 
-FIELDS_MAX = 2_000
-"""Uses for which one answer says what was asked: the newest ones under each grant."""
+DETAILED_ACCESSES_MAX = 2_000
+"""Number of accesses per response whose requested fields are listed: the newest of each grant."""
 
 PART_CHARACTERS = 48 * 1024
-"""Characters of the list in one row. A shorter part is filled up with spaces, because the receipt
-tells everybody the answer's size. So most people's answers have the step of 50,000 bytes."""
+"""Characters of the encoded access log per row.
+
+The last part is padded with spaces, because the receipt makes the response size public. So most
+people's responses fall into the same size step of 50,000 bytes.
+"""
 
 
-class UseDetailsRequest(Format, frozen=True):
-    """Body of the RPC `told-uses`. portal: the department that asks. sign_in: the ID token."""
+class AccessDetailsRequest(Format, frozen=True):
+    """Body of the `access-details` RPC.
+
+    Attributes:
+        portal: The requesting department.
+        sign_in: The data subject's ID token.
+    """
 
     portal: Identifier
-    sign_in: Annotated[str, Meta(max_length=SIGN_IN_MAX)]
-    exchange_ids: Annotated[tuple[Hash, ...], Meta(max_length=TOLD_MAX)]
+    sign_in: Annotated[str, Meta(max_length=ID_TOKEN_LENGTH_MAX)]
+    exchange_ids: Annotated[tuple[Hash, ...], Meta(max_length=DETAILS_EXCHANGES_MAX)]
 
 
-class UseDetails(Format, frozen=True):
-    """A consumer's statement about an exchange that it asked for.
+class AccessDetails(Format, frozen=True):
+    """What a consumer reports about an exchange that it requested.
 
-    by_official: whether an official acted, not a program by itself. failed: whether it got nothing.
+    Attributes:
+        by_official: Whether an official acted, rather than an application on its own.
+        failed: Whether the consumer received no data.
     """
 
     case: str
@@ -97,115 +110,138 @@ class UseDetails(Format, frozen=True):
     failed: bool
 
 
-TOLD_WANTED: Decoder[UseDetailsRequest] = Decoder(
-    UseDetailsRequest, what="question", bytes_max=64 * 1024
+DETAILS_REQUEST: Decoder[AccessDetailsRequest] = Decoder(
+    AccessDetailsRequest, what="request", bytes_max=64 * 1024
 )
-TOLD_ANSWER: Decoder[tuple[UseDetails | None, ...]] = Decoder(
-    tuple[UseDetails | None, ...], what="answer", bytes_max=TOLD_BYTES_MAX
+DETAILS_RESPONSE: Decoder[tuple[AccessDetails | None, ...]] = Decoder(
+    tuple[AccessDetails | None, ...], what="response", bytes_max=DETAILS_BYTES_MAX
 )
-SHOWN_BYTES_MAX = 64 * 1024 * 1024
-"""Limit of the list that a department shows, in bytes."""
+ACCESS_LOG_BYTES_MAX = 64 * 1024 * 1024
+"""Maximum size of the access log that one department returns."""
 
-SHOWN: Decoder[ShownUses] = Decoder(ShownUses, what="uses", bytes_max=SHOWN_BYTES_MAX)
+ACCESS_LOG: Decoder[ShownUses] = Decoder(
+    ShownUses, what="access log", bytes_max=ACCESS_LOG_BYTES_MAX
+)
 
 
 class AccessLogService:
-    """The answers of one department to people.
+    """Serves one department's access logs and access details to data subjects.
 
-    looks: through its own portal. proofs: its portal makes one at a time.
+    Attributes:
+        portal_rate_limiter: Limits lookups through this department's own portal.
+        proofs: Lets its portal build only one proof at a time.
     """
 
     def __init__(
-        self, *, node: Node, vault: Vault, indexing: UsageIndexer, tag_keys: TagKeys
+        self, *, node: Node, vault: Vault, indexer: UsageIndexer, tag_keys: TagKeys
     ) -> None:
         self._node = node
         self._vault = vault
-        self._indexing = indexing
+        self._indexer = indexer
         self._tag_keys = tag_keys
-        self._asked, self._told = LookupRateLimiter(), LookupRateLimiter()
-        self.looks = LookupRateLimiter()
+        self._log_rate_limiter, self._details_rate_limiter = (
+            LookupRateLimiter(),
+            LookupRateLimiter(),
+        )
+        self.portal_rate_limiter = LookupRateLimiter()
         self.proofs = CapacityLimiter(1)
 
-    def source(self, asked: ExchangeRequest, named: frozenset[str] | None) -> Source:
-        """Return the source that answers this request alone. Raises SignInRefused.
+    def source(self, request: ExchangeRequest, named: frozenset[str] | None) -> Source:
+        """Return a source that serves only this request.
 
-        named: the persons whom its query names.
+        Args:
+            named: The data subjects that the request's query names.
+
+        Raises:
+            SignInRefused: The ID token is invalid or for another person, or the rate limit is hit.
         """
-        person = self._person(asked.sign_in, asked.consumer, self._asked)
+        person = self._authenticate(request.sign_in, request.consumer, self._log_rate_limiter)
         if named != frozenset(person.identifiers):
             raise SignInRefused("sign-in-refused", "the query names another person")
-        return _ShownSource(self, person.identifiers, asyncio.get_running_loop())
+        return _SingleAccessLogSource(self, person.identifiers, asyncio.get_running_loop())
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
-        """Serve `TOLD`. Raises RpcError."""
+        """Handle the `access-details` RPC."""
         try:
-            wanted = TOLD_WANTED.decode(body)
-            if not speaks_for(self._node.view(), NodeId(sender), wanted.portal):
-                raise SignInRefused("sign-in-refused", f"this node does not serve {wanted.portal}")
-            person = self._person(wanted.sign_in, wanted.portal, self._told)
+            request = DETAILS_REQUEST.decode(body)
+            if not may_act_for(self._node.view(), NodeId(sender), request.portal):
+                raise SignInRefused("sign-in-refused", f"this node does not serve {request.portal}")
+            person = self._authenticate(request.sign_in, request.portal, self._details_rate_limiter)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
         except SignInRefused as error:
             raise RpcError(error.code, error.detail) from None
-        people = frozenset(person.identifiers)
-        yield encode(tuple(await in_thread(self.told, wanted.exchange_ids, people)))
+        identifiers = frozenset(person.identifiers)
+        yield encode(tuple(await in_thread(self.get_details, request.exchange_ids, identifiers)))
 
-    def _person(self, token: str, portal: str, looks: LookupRateLimiter) -> VerifiedSubject:
+    def _authenticate(
+        self, token: str, portal: str, rate_limiter: LookupRateLimiter
+    ) -> VerifiedSubject:
         now_ms = self._node.clock.now_ms()
-        person = signed_in(self._node.view(), token, portal=portal, now_ms=now_ms)
-        wait_ms = looks.take(person.by, now_ms)
+        person = verify_id_token(self._node.view(), token, portal=portal, now_ms=now_ms)
+        wait_ms = rate_limiter.acquire(person.principal, now_ms)
         if wait_ms:
             minutes = 1 + wait_ms // 60_000
-            raise SignInRefused("looked-too-often", f"this person may look again in {minutes} min")
+            raise SignInRefused("lookup-rate-limited", f"too many lookups; retry in {minutes} min")
         return person
 
-    def told(
-        self, exchange_ids: Sequence[bytes], people: frozenset[str]
-    ) -> list[UseDetails | None]:
-        """Say what this department knows of its requests about a person. Blocks.
+    def get_details(
+        self, exchange_ids: Sequence[bytes], identifiers: frozenset[str]
+    ) -> list[AccessDetails | None]:
+        """Return the details of this department's requests about a data subject. Blocking.
 
-        Exchange ids are public. So of a request about others, or under a grant that is deferred
-        still, it says the same as of one that it never made. This node's own clock decides that,
-        because a leader may date blocks too late.
+        Exchange ids are public. So a request about someone else, or under a grant that is still
+        deferred, yields None just like an unknown one. Deferral is evaluated by the local clock,
+        because a leader may postdate blocks.
         """
         view, now_ms = self._node.view(), self._node.clock.now_ms()
-        told: list[UseDetails | None] = []
+        details: list[AccessDetails | None] = []
         for exchange_id in exchange_ids:
             entry = self._vault.get(exchange_id)
-            told.append(None)
+            details.append(None)
             if not isinstance(entry, ConsumerEntry):
                 continue
-            known = grant(view, entry.grant_id)
-            if known is None or not disclosed(known, now_ms):
+            grant_state = get_grant(view, entry.grant_id)
+            if grant_state is None or not is_disclosed(grant_state, now_ms):
                 continue
-            if people & people_named(view, entry):
-                told[-1] = UseDetails(
+            if identifiers & queried_subjects(view, entry):
+                details[-1] = AccessDetails(
                     entry.case, entry.actor != entry.app, entry.failed is not None
                 )
-        return told
+        return details
 
-    def shown(self, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop) -> ShownUses:
-        """Prove all uses of a person's data that the newest index has. Blocks.
+    def build_access_log(
+        self, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop
+    ) -> ShownUses:
+        """Prove all accesses to a person's data that are in the latest usage index. Blocking.
 
-        Raises SourceUnavailable while that is not possible.
+        Raises:
+            SourceUnavailable: The index or a tag key is not available at the moment.
         """
         try:
-            until_ms, get = self._indexing.published()
-            covered = proven_uses(get, COVERED)
+            until_ms, get = self._indexer.published()
+            covered = proven_uses(get, COVERED_GRANTS_KEY)
             keys: dict[tuple[bytes, int], VrfKey] = {}
             for item in covered.uses:
-                place, seed = (item[:32], read_number(item[32:40])), self._vault.tag_key(item[40:])
+                grant_epoch, seed = (
+                    (item[:32], read_number(item[32:40])),
+                    self._vault.get_tag_key(item[40:]),
+                )
                 if seed is None:
-                    finding = self._tag_keys.elsewhere(*place, item[40:])
-                    seed = asyncio.run_coroutine_threadsafe(finding, loop).result()
+                    fetch = self._tag_keys.fetch_seed(*grant_epoch, item[40:])
+                    seed = asyncio.run_coroutine_threadsafe(fetch, loop).result()
                 if seed is not None:
-                    keys[place] = VrfKey(seed)
-            told = 1 + FIELDS_MAX // (1 + len(keys) * len(identifiers))
+                    keys[grant_epoch] = VrfKey(seed)
+            detailed_count = 1 + DETAILED_ACCESSES_MAX // (1 + len(keys) * len(identifiers))
             with closing(self._node.store.snapshot()) as ledger:
                 uses = tuple(
                     tuple(
-                        self._under(ledger.get, persons_uses(get, key, *place, identifier), told)
-                        for place, key in keys.items()
+                        self._add_requested_fields(
+                            ledger.get,
+                            persons_uses(get, key, *grant_epoch, identifier),
+                            detailed_count,
+                        )
+                        for grant_epoch, key in keys.items()
                     )
                     for identifier in identifiers
                 )
@@ -213,18 +249,20 @@ class AccessLogService:
             raise SourceUnavailable(str(error)) from None
         return ShownUses(until_ms, covered, tuple(identifiers), uses)
 
-    def _under(self, ledger: Get, proven: PersonsUses, told: int) -> UnderGrant:
-        """Add what the newest uses asked for. told: of how many."""
+    def _add_requested_fields(
+        self, ledger: Get, proven: PersonsUses, detailed_count: int
+    ) -> UnderGrant:
+        """Add the requested fields to the newest `detailed_count` accesses."""
         uses = proven.shown.uses
-        known = [self._asked_for(ledger, use) for use in uses[-told:]]
-        older = len(uses) - len(known)
-        fields = ((),) * older + tuple(each for each, _ in known)
-        return UnderGrant(proven, fields, (False,) * older + tuple(each for _, each in known))
+        detailed = [self._get_requested_fields(ledger, use) for use in uses[-detailed_count:]]
+        older = len(uses) - len(detailed)
+        fields = ((),) * older + tuple(names for names, _ in detailed)
+        return UnderGrant(proven, fields, (False,) * older + tuple(named for _, named in detailed))
 
-    def _asked_for(self, ledger: Get, use: bytes) -> tuple[tuple[str, ...], bool]:
-        """Return the fields that an exchange asked for, and whether its query named people.
+    def _get_requested_fields(self, ledger: Get, use: bytes) -> tuple[tuple[str, ...], bool]:
+        """Return the fields that an exchange requested, and whether its query named subjects.
 
-        Returns neither if this node does not know.
+        Returns `(), False` if this node does not know the exchange.
         """
         try:
             _, receipt = receipt_of(ledger, use)
@@ -233,26 +271,26 @@ class AccessLogService:
         entry = self._vault.get(receipt.exchange_id)
         if not isinstance(entry, ProviderEntry):
             return (), False
-        return entry.fields, bool(people_named(self._node.view(), entry))
+        return entry.fields, bool(queried_subjects(self._node.view(), entry))
 
 
-class _ShownSource(Source):
-    """The source of one answer. Its rows are parts of it, in order."""
+class _SingleAccessLogSource(Source):
+    """A single-use source whose rows are the consecutive parts of one encoded access log."""
 
     def __init__(
-        self, showing: AccessLogService, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop
+        self, service: AccessLogService, identifiers: Sequence[str], loop: asyncio.AbstractEventLoop
     ) -> None:
-        self.name = PEOPLES_USES
-        self._showing = showing
+        self.name = ACCESS_LOG_DATASET
+        self._service = service
         self._identifiers = identifiers
         self._loop = loop
 
     def stream(
         self, *, fields: Sequence[SourceField], query: Query, **limits: Any
     ) -> Generator[Row, None, None]:
-        """Yield the parts of the list."""
+        """Yield the parts of the access log."""
         del query, limits
-        data = encode(self._showing.shown(self._identifiers, self._loop))
+        data = encode(self._service.build_access_log(self._identifiers, self._loop))
         text = base64.b64encode(data).decode()
         for start in range(0, len(text), PART_CHARACTERS):
             part = text[start : start + PART_CHARACTERS].ljust(PART_CHARACTERS)
@@ -261,10 +299,10 @@ class _ShownSource(Source):
 
     def describe(self) -> tuple[Column, ...]:
         """List the columns."""
-        return tuple(Column(each.name, each.type, each.type) for each in DESCRIPTION.fields)
+        return tuple(Column(field.name, field.type, field.type) for field in DESCRIPTION.fields)
 
     def probe(self) -> None:
-        """Do nothing: there is nothing to open."""
+        """Do nothing: there is no connection to check."""
 
     def close(self) -> None:
         """Do nothing."""

@@ -1,13 +1,14 @@
-"""The check of a person's sign-in, by each department that is asked about her data.
+"""Verifies data subjects' ID tokens, and rate-limits their lookups.
 
-Her ID token (OpenID Connect Core §2) comes with the question. It counts if all of this holds:
+Every department that receives a request about a person's data verifies the accompanying ID token
+(OpenID Connect Core §2) itself. The token is valid if all of these conditions are met:
 
-    issuer     ballots have named it, and one of its keys on the ledger signed the token
-    portal     the token is for the portal of the department that asks
-    time       the person signed in within SIGN_IN_MS, so that a portal cannot ask without her
-    person     the token names her, or the person whom she represents now
+- Issuer: governance has approved it, and one of its keys on the ledger signed the token.
+- Audience: the token was issued for the portal of the requesting department.
+- Time: the person signed in within `SIGN_IN_AGE_MS_MAX`, so a portal cannot act on its own.
+- Subject: the token identifies the person, or someone whom that person currently represents.
 
-Nothing else says whose data is meant. So a portal cannot ask about somebody else.
+The token alone determines whose data is returned, so a portal cannot query anyone else's.
 """
 
 import json
@@ -19,169 +20,195 @@ from joserfc import jws, jwt
 from joserfc.errors import JoseError
 from joserfc.jwk import import_key
 
-from contracts.exchanges import SIGN_IN_MAX
-from contracts.issuers import Issuer, IssuerKey, as_jwk, issuers
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX
+from contracts.issuers import Issuer, IssuerKey, get_issuers, to_jwk
 from contracts.state import View
-from ledger.quotas import Recent
+from ledger.quotas import GenerationalCache
 from node.exchange.errors import SignInRefused
 
-SIGN_IN_MS = 600_000
-"""Longest time since a person signed in, in milliseconds."""
+SIGN_IN_AGE_MS_MAX = 600_000
+"""Maximum time since the person signed in."""
 
 LEEWAY_MS = 60_000
-"""How far the issuer's clock may be off."""
+"""Tolerated clock skew of the issuer."""
 
 IDENTIFIERS_MAX = 8
-"""Limit of a person's present and former identifiers."""
+"""Maximum number of a person's current and former identifiers."""
 
-IDENTIFIER_MAX = 200
-"""Limit of the characters of each."""
+IDENTIFIER_LENGTH_MAX = 200
+"""Maximum length of each identifier, in characters."""
 
 
 @dataclass(frozen=True, slots=True)
 class VerifiedSubject:
-    """A person who has signed in.
+    """A signed-in person.
 
-    names: stand for her at her issuer, today's first. identifiers: of the person whose uses she may
-    see, today's first. until_ms: until when she represents that person, None if it is she herself.
-    ends_ms: when the sign-in counts no more.
+    Attributes:
+        names: The person's issuer-qualified identifiers, the current one first.
+        identifiers: Identifiers of the data subject whose access log the person may see, the
+            current one first.
+        represents_until_ms: When the right to represent that subject expires, or None if the person
+            is the subject.
+        expires_ms: When the sign-in expires.
     """
 
     names: tuple[str, ...]
     identifiers: tuple[str, ...]
-    until_ms: int | None
-    ends_ms: int
+    represents_until_ms: int | None
+    expires_ms: int
 
     @property
-    def by(self) -> str:
-        """Her name of today."""
+    def principal(self) -> str:
+        """The current issuer-qualified identifier of the signed-in person."""
         return self.names[0]
 
 
-def signed_in(view: View, token: str, *, portal: str, now_ms: int) -> VerifiedSubject:
-    """Return the person of an ID token. portal: the department that asks. Raises SignInRefused."""
-    issuer, claims = _opened(view, token)
+def verify_id_token(view: View, token: str, *, portal: str, now_ms: int) -> VerifiedSubject:
+    """Verify an ID token and return the person whom it identifies.
+
+    Args:
+        portal: The requesting department.
+
+    Raises:
+        SignInRefused: The token is invalid or expired, or the representation has expired.
+    """
+    issuer, claims = _verify_signature(view, token)
     client_id = next((each.client_id for each in issuer.portals if each.department == portal), None)
     if client_id is None:
-        raise _refused(f"{issuer.url} signs nobody in for a portal of {portal}")
+        raise _refusal(f"{issuer.url} is not an issuer for the portal of {portal}")
     audience = claims.get("aud")
-    only = audience[0] if isinstance(audience, list) and len(audience) == 1 else audience
+    sole_audience = audience[0] if isinstance(audience, list) and len(audience) == 1 else audience
     is_listed = isinstance(audience, list) and client_id in audience
-    if not (is_listed or only == client_id) or claims.get("azp", only) != client_id:
-        raise _refused("it is for another portal")
-    if _moment(claims, "exp") + LEEWAY_MS <= now_ms or _moment(claims, "iat") - LEEWAY_MS > now_ms:
-        raise SignInRefused("sign-in-old", "the token is not valid now")
-    ends_ms = _moment(claims, "auth_time") + SIGN_IN_MS
-    if not -LEEWAY_MS <= ends_ms - now_ms <= SIGN_IN_MS + LEEWAY_MS:
-        minutes = SIGN_IN_MS // 60_000
-        raise SignInRefused("sign-in-old", f"the person signed in more than {minutes} minutes ago")
-    own = _identifiers(claim(claims, issuer.person_claim))
-    if not own:
-        raise _refused(f"it has no {issuer.person_claim}")
-    names = tuple(f"{issuer.url} {each}" for each in own)
-    represented = issuer.represented_claim and claim(claims, issuer.represented_claim)
+    if (
+        not (is_listed or sole_audience == client_id)
+        or claims.get("azp", sole_audience) != client_id
+    ):
+        raise _refusal("the token is for another portal")
+    if (
+        _get_timestamp_ms(claims, "exp") + LEEWAY_MS <= now_ms
+        or _get_timestamp_ms(claims, "iat") - LEEWAY_MS > now_ms
+    ):
+        raise SignInRefused("sign-in-expired", "the token is not valid now")
+    expires_ms = _get_timestamp_ms(claims, "auth_time") + SIGN_IN_AGE_MS_MAX
+    if not -LEEWAY_MS <= expires_ms - now_ms <= SIGN_IN_AGE_MS_MAX + LEEWAY_MS:
+        minutes = SIGN_IN_AGE_MS_MAX // 60_000
+        raise SignInRefused(
+            "sign-in-expired", f"the person signed in more than {minutes} minutes ago"
+        )
+    own_identifiers = _parse_identifiers(get_claim(claims, issuer.person_claim))
+    if not own_identifiers:
+        raise _refusal(f"the token has no {issuer.person_claim}")
+    names = tuple(f"{issuer.url} {each}" for each in own_identifiers)
+    represented = issuer.represented_claim and get_claim(claims, issuer.represented_claim)
     if not represented:
-        return VerifiedSubject(names, own, None, ends_ms)
-    until_ms = _moment(claims, issuer.represented_until_claim)
+        return VerifiedSubject(names, own_identifiers, None, expires_ms)
+    until_ms = _get_timestamp_ms(claims, issuer.represented_until_claim)
     if until_ms <= now_ms:
-        raise SignInRefused("representation-ended", "the right to represent this person has ended")
-    identifiers = _identifiers(represented)
+        raise SignInRefused("representation-expired", "the right to represent this person expired")
+    identifiers = _parse_identifiers(represented)
     if not identifiers:
-        raise _refused(f"its {issuer.represented_claim} names nobody")
-    return VerifiedSubject(names, identifiers, until_ms, min(ends_ms, until_ms))
+        raise _refusal(f"the claim {issuer.represented_claim} identifies nobody")
+    return VerifiedSubject(names, identifiers, until_ms, min(expires_ms, until_ms))
 
 
-def claim(claims: Mapping[str, Any], path: str) -> Any:
-    """Return a claim by its path, as `realm_access.roles`, or None."""
-    found: Any = claims.get(path)
-    if found is None:
-        found = claims
+def get_claim(claims: Mapping[str, Any], path: str) -> Any:
+    """Return a claim by its dotted path, such as `realm_access.roles`, or None."""
+    value: Any = claims.get(path)
+    if value is None:
+        value = claims
         for name in path.split("."):
-            found = found.get(name) if isinstance(found, dict) else None
-    return found
+            value = value.get(name) if isinstance(value, dict) else None
+    return value
 
 
-def _opened(view: View, token: str) -> tuple[Issuer, dict[str, Any]]:
-    """Return the claims of a token, and the issuer in force whose key signed it.
+def _verify_signature(view: View, token: str) -> tuple[Issuer, dict[str, Any]]:
+    """Verify a token's signature, and return its issuer and claims.
 
-    The ledger says for which algorithm a key counts, whatever the token's head says.
+    The algorithm comes from the key on the ledger, never from the token's header.
     """
     try:
-        unchecked = jws.extract_compact(token[: SIGN_IN_MAX + 1].encode())
-        url = json.loads(unchecked.payload)["iss"]
-        issuer = next((each for each in issuers(view) if each.url == url), None)
+        unverified = jws.extract_compact(token[: ID_TOKEN_LENGTH_MAX + 1].encode())
+        url = json.loads(unverified.payload)["iss"]
+        issuer = next((each for each in get_issuers(view) if each.url == url), None)
         if issuer is None:
-            raise _refused("ballots have named no such issuer")
-        key_id = unchecked.headers().get("kid")
-        for known in issuer.keys:
-            if key_id in (None, known.key_id):
-                found = _claims(token, known)
-                if found is not None:
-                    return issuer, found
+            raise _refusal("the token's issuer is not approved")
+        key_id = unverified.headers().get("kid")
+        for issuer_key in issuer.keys:
+            if key_id in (None, issuer_key.key_id):
+                claims = _decode_claims(token, issuer_key)
+                if claims is not None:
+                    return issuer, claims
     except (JoseError, LookupError, RecursionError, TypeError, ValueError):
-        raise _refused("it is no ID token") from None
-    raise _refused("no key of its issuer in force signed it")
+        raise _refusal("not an ID token") from None
+    raise _refusal("the token is not signed by a current key of its issuer")
 
 
-def _claims(token: str, known: IssuerKey) -> dict[str, Any] | None:
+def _decode_claims(token: str, issuer_key: IssuerKey) -> dict[str, Any] | None:
     """Return a token's claims, or None if this key did not sign it."""
     try:
-        return dict(jwt.decode(token, _key(known), algorithms=[known.algorithm]).claims)
+        return dict(
+            jwt.decode(token, _import_key(issuer_key), algorithms=[issuer_key.algorithm]).claims
+        )
     except (JoseError, ValueError):
         return None
 
 
-def _key(known: IssuerKey) -> Any:
-    return import_key(dict(as_jwk(known)))
+def _import_key(issuer_key: IssuerKey) -> Any:
+    return import_key(dict(to_jwk(issuer_key)))
 
 
-def _moment(claims: Mapping[str, Any], path: str) -> int:
-    """Return a time in milliseconds. Raises SignInRefused if there is none."""
-    value = claim(claims, path)
+def _get_timestamp_ms(claims: Mapping[str, Any], path: str) -> int:
+    """Return a timestamp claim in milliseconds, or raise `SignInRefused`."""
+    value = get_claim(claims, path)
     if type(value) not in (int, float) or not 0 <= value < 2**40:
-        raise _refused(f"it does not say {path}, in seconds since 1970")
+        raise _refusal(f"the claim {path} is missing or not a Unix time in seconds")
     return int(value * 1_000)
 
 
-def _identifiers(value: object) -> tuple[str, ...]:
-    """Return one identifier or a list of them, each once. Raises SignInRefused."""
+def _parse_identifiers(value: object) -> tuple[str, ...]:
+    """Parse one identifier or a list of them, without duplicates, or raise `SignInRefused`."""
     listed = value if isinstance(value, list) else [] if value is None else [value]
-    found = tuple(dict.fromkeys(str(each) for each in listed if type(each) in (int, str)))
-    if len(found) > IDENTIFIERS_MAX or not all(0 < len(each) <= IDENTIFIER_MAX for each in found):
-        raise _refused("it names the person in another way than by an identifier")
-    return found
+    identifiers = tuple(dict.fromkeys(str(each) for each in listed if type(each) in (int, str)))
+    if len(identifiers) > IDENTIFIERS_MAX or not all(
+        0 < len(each) <= IDENTIFIER_LENGTH_MAX for each in identifiers
+    ):
+        raise _refusal("the token's identifiers are empty, too long or too many")
+    return identifiers
 
 
-def _refused(why: str) -> SignInRefused:
-    return SignInRefused("sign-in-refused", why)
+def _refusal(detail: str) -> SignInRefused:
+    return SignInRefused("sign-in-refused", detail)
 
 
-# How often people look.
-#
-# The looks of the person who signs in count, not those of the one whom she represents. So nobody
-# uses up another's.
+# Rate limiting.
 
-LOOKS_MAX = 30
-"""Looks that one person has in LOOKS_MS."""
+LOOKUPS_MAX = 30
+"""Maximum number of lookups per person in `RATE_WINDOW_MS`."""
 
-LOOKS_MS = 3_600_000
+RATE_WINDOW_MS = 3_600_000
 
-PEOPLE_MAX = 50_000
-"""Limit of the people whose looks a node remembers, about 200 bytes each."""
+TRACKED_PEOPLE_MAX = 50_000
+"""Maximum number of people whose lookups are tracked, at about 200 bytes each."""
 
 
 class LookupRateLimiter:
-    """The number of looks by each person, from the first one on."""
+    """Fixed-window rate limiter per person. A window starts with the first lookup.
+
+    Lookups count against the person who signed in, not the one represented, so nobody can exhaust
+    another person's quota.
+    """
 
     def __init__(self) -> None:
-        self._known: Recent[str, tuple[int, int]] = Recent(PEOPLE_MAX)
+        self._windows: GenerationalCache[str, tuple[int, int]] = GenerationalCache(
+            TRACKED_PEOPLE_MAX
+        )
 
-    def take(self, by: str, now_ms: int) -> int:
-        """Count a look. Returns 0, or how many milliseconds to wait if there were too many."""
-        since_ms, count = self._known.get(by) or (now_ms, 0)
-        if not 0 <= now_ms - since_ms < LOOKS_MS:
-            since_ms, count = now_ms, 0
-        if count >= LOOKS_MAX:
-            return since_ms + LOOKS_MS - now_ms
-        self._known.put(by, (since_ms, count + 1))
+    def acquire(self, principal: str, now_ms: int) -> int:
+        """Count a lookup and return 0, or return the milliseconds to wait if over the limit."""
+        window_start_ms, count = self._windows.get(principal) or (now_ms, 0)
+        if not 0 <= now_ms - window_start_ms < RATE_WINDOW_MS:
+            window_start_ms, count = now_ms, 0
+        if count >= LOOKUPS_MAX:
+            return window_start_ms + RATE_WINDOW_MS - now_ms
+        self._windows.put(principal, (window_start_ms, count + 1))
         return 0

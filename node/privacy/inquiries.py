@@ -1,15 +1,15 @@
-"""Questions of people to the offices that used their data, and the answers.
+"""Data subjects' inquiries to the departments that used their data, and the replies.
 
-All members can read the ledger. So it has who was asked, and when, but neither the person nor any
-text. The office's nodes keep those in their vaults:
+All members can read the ledger, so it records only which department was asked and when. The
+person's identity and the texts are stored in the vaults of that department's nodes:
 
-    portal ── question, sign-in ──> office's nodes    ASK
-       └───── question.ask ───────> ledger            commitment to the question
-    office ── question.answer ────> ledger            commitment to the answer
-    portal ── sign-in ────────────> office's nodes    ANSWERS: the person's questions, with answers
+    portal ────── inquiry, ID token ──> department's nodes   `subject-inquiry` RPC
+       └───────── inquiry.open ───────> ledger               commitment to the inquiry
+    department ── inquiry.reply ──────> ledger               commitment to the reply
+    portal ────── ID token ───────────> department's nodes   `subject-replies` RPC
 
-The office checks the person's sign-in itself, as it does when she looks at the uses of her data.
-It keeps each answer that a steward sends, and shows her the one to which the ledger commits.
+The department verifies the ID token itself, as it does for access logs. It stores every reply that
+a steward sends, and shows the person the one that the ledger commits to.
 """
 
 import asyncio
@@ -23,9 +23,9 @@ import msgspec
 import structlog
 from msgspec import Meta
 
-from contracts.consortium import member, serving, speaks_for
-from contracts.exchanges import SIGN_IN_MAX, commitment
-from contracts.inquiries import QuestionState, question
+from contracts.consortium import get_member, get_serving_department, may_act_for
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX, commitment
+from contracts.inquiries import InquiryState, get_inquiry
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
 from ledger.types import Hash, Identifier, Natural, NodeId
@@ -36,48 +36,53 @@ from node.exchange.errors import SignInRefused
 from node.exchange.vault import Vault
 from node.peers.rpc import Part, PeerUnavailable, RpcError, method_at, whole
 from node.privacy.access_log import AccessLogService
-from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, signed_in
+from node.privacy.id_token import LookupRateLimiter, VerifiedSubject, verify_id_token
 from node.runtime.node import Node
 from node.system.threads import in_thread
 
-ASK = "persons-question"
-"""The method: takes InquiryRequest. Returns nothing once the question is on disk."""
+INQUIRY_METHOD = "subject-inquiry"
+"""Name of the RPC that takes an `InquiryRequest` and responds once the inquiry is on disk."""
 
-ANSWERS = "persons-answers"
-"""The method: takes RepliesRequest. Returns the person's questions to this department."""
+REPLIES_METHOD = "subject-replies"
+"""Name of the RPC that takes a `RepliesRequest` and returns the person's inquiries and replies."""
 
 TOPIC = "person"
-"""Of a person's question on the ledger (`contracts.inquiries`)."""
+"""Topic of a data subject's inquiry on the ledger (`contracts.inquiries`)."""
 
-ANSWER_MS = 30 * 86_400_000
-"""Time for the answer. The GDPR gives a month (Article 12), and many laws do the same."""
+REPLY_DEADLINE_MS = 30 * 86_400_000
+"""Time allowed for a reply. The GDPR (Article 12) and many other laws allow one month."""
 
-TEXT_MAX = 2_000
-"""Limit of the characters of a question and of an answer."""
+TEXT_LENGTH_MAX = 2_000
+"""Maximum length of an inquiry or reply, in characters."""
 
-QUESTIONS_MAX = 50
-"""Limit of one person's questions to one department that wait for an answer, and of those that she
-sees there."""
+INQUIRIES_MAX = 50
+"""Maximum number of open inquiries per person and department, and of inquiries that are listed."""
 
-ANSWER_BYTES_MAX = 1024 * 1024
+RESPONSE_BYTES_MAX = 1024 * 1024
 
-ASK_S = 5.0
-"""Seconds for which a portal waits for the nodes of one office."""
+RPC_TIMEOUT_S = 5.0
+"""How long a portal waits for the nodes of one department."""
 
-ASKED = "A person asks about a use of her data. Commitment: {}"
-ANSWERED = "The person has the answer. Commitment: {}"
-"""The texts on the ledger."""
+INQUIRY_LEDGER_TEXT = "A data subject has opened an inquiry about an access. Commitment: {}"
+REPLY_LEDGER_TEXT = "The data subject has received a reply. Commitment: {}"
+"""The texts that are recorded on the ledger instead of the actual ones."""
 
-Text = Annotated[str, Meta(min_length=1, max_length=TEXT_MAX)]
+Text = Annotated[str, Meta(min_length=1, max_length=TEXT_LENGTH_MAX)]
 
 log = structlog.get_logger("concordat.exchange")
 
 
-class PersonsQuestion(Format, frozen=True):
-    """A question about one use. why: `why` it was, or that it seems `wrong`.
+class SubjectInquiry(Format, frozen=True):
+    """A data subject's inquiry about one access.
 
-    grant_id, record_id, exchange_id: of the receipt; exchange_id is None if it is not known.
-    used_ms, asked_ms: Unix times. blinding: random, so that nobody can guess the text.
+    Attributes:
+        why: `why` to ask for the reason of the access, `wrong` to dispute it.
+        grant_id: Grant of the receipt.
+        record_id: Record that contains the receipt.
+        exchange_id: Exchange of the receipt, or None if unknown.
+        used_ms: Unix time of the access.
+        asked_ms: Unix time of the inquiry.
+        blinding: Random value that prevents guessing the text from its commitment.
     """
 
     why: Literal["why", "wrong"]
@@ -91,244 +96,289 @@ class PersonsQuestion(Format, frozen=True):
 
 
 class InquiryRequest(Format, frozen=True):
-    """Body of the RPC `persons-question`. portal: who passes it on. sign_in: the ID token."""
+    """Body of the `subject-inquiry` RPC.
+
+    Attributes:
+        portal: The department that forwards the inquiry.
+        sign_in: The data subject's ID token.
+    """
 
     portal: Identifier
-    sign_in: Annotated[str, Meta(max_length=SIGN_IN_MAX)]
-    question: PersonsQuestion
+    sign_in: Annotated[str, Meta(max_length=ID_TOKEN_LENGTH_MAX)]
+    inquiry: SubjectInquiry
 
 
 class RepliesRequest(Format, frozen=True):
-    """Body of the RPC `persons-answers`."""
+    """Body of the `subject-replies` RPC."""
 
     portal: Identifier
-    sign_in: Annotated[str, Meta(max_length=SIGN_IN_MAX)]
+    sign_in: Annotated[str, Meta(max_length=ID_TOKEN_LENGTH_MAX)]
 
 
-class AskedQuestion(Format, frozen=True):
-    """A question as its office has it. answer: None until there is one. answered_ms: 0 before."""
+class InquiryThread(Format, frozen=True):
+    """An inquiry together with its reply.
 
-    question: PersonsQuestion
-    answer: Text | None
-    answered_ms: Natural
-
-
-class HeldQuestion(Format, frozen=True):
-    """A question as its office keeps it in the vault.
-
-    by: who asked. identifiers: of the person whose data was used. case: None if this node does not
-    know the exchange, or does not find her in it. question_id: on the ledger, None without answer.
+    Attributes:
+        reply: None until there is one.
+        replied_ms: Unix time of the reply, or 0.
     """
 
-    asked: AskedQuestion
-    by: str
+    inquiry: SubjectInquiry
+    reply: Text | None
+    replied_ms: Natural
+
+
+class StoredInquiry(Format, frozen=True):
+    """An inquiry as stored in the receiving department's vault.
+
+    Attributes:
+        principal: The person who sent the inquiry.
+        identifiers: Identifiers of the data subject.
+        case: None if this node does not know the exchange, or the subject is not part of it.
+        inquiry_id: Id of the inquiry on the ledger; None in an entry without a reply.
+    """
+
+    thread: InquiryThread
+    principal: str
     identifiers: tuple[str, ...]
     case: str | None
-    question_id: Hash | None
+    inquiry_id: Hash | None
 
 
-_HELD: Decoder[HeldQuestion] = Decoder(HeldQuestion, what="question", bytes_max=64 * 1024)
-_ASK: Decoder[InquiryRequest] = Decoder(InquiryRequest, what="question", bytes_max=64 * 1024)
-_WANTED: Decoder[RepliesRequest] = Decoder(RepliesRequest, what="question", bytes_max=64 * 1024)
-_ANSWERS: Decoder[tuple[AskedQuestion, ...]] = Decoder(
-    tuple[AskedQuestion, ...], what="answers", bytes_max=ANSWER_BYTES_MAX
+_STORED: Decoder[StoredInquiry] = Decoder(StoredInquiry, what="inquiry", bytes_max=64 * 1024)
+_INQUIRY_REQUEST: Decoder[InquiryRequest] = Decoder(
+    InquiryRequest, what="inquiry", bytes_max=64 * 1024
+)
+_REPLIES_REQUEST: Decoder[RepliesRequest] = Decoder(
+    RepliesRequest, what="request", bytes_max=64 * 1024
+)
+_THREADS: Decoder[tuple[InquiryThread, ...]] = Decoder(
+    tuple[InquiryThread, ...], what="replies", bytes_max=RESPONSE_BYTES_MAX
 )
 
 
-def _place(asked: AskedQuestion) -> tuple[bool, int]:
-    """Return the place among a person's questions: those without answer last, then by time."""
-    return asked.answer is None, asked.question.asked_ms
+def _priority(thread: InquiryThread) -> tuple[bool, int]:
+    """Sort key: open inquiries rank above those with a reply, then newer above older."""
+    return thread.reply is None, thread.inquiry.asked_ms
 
 
-def commitment_in(text: str) -> bytes | None:
-    """Return the commitment in a text on the ledger, or None if there is none."""
-    found = re.search(r"Commitment: ([0-9a-f]{64})\Z", text)
-    return None if found is None else bytes.fromhex(found[1])
+def extract_commitment(text: str) -> bytes | None:
+    """Extract the commitment from a text on the ledger, or return None."""
+    match = re.search(r"Commitment: ([0-9a-f]{64})\Z", text)
+    return None if match is None else bytes.fromhex(match[1])
 
 
-class Inquiries:
-    """Both sides of one department: its portal's questions, and those that people ask it."""
+class InquiryService:
+    """Receives inquiries addressed to a department, and forwards those from its portal."""
 
     def __init__(
-        self, *, node: Node, author: RecordSigner, vault: Vault, showing: AccessLogService
+        self, *, node: Node, author: RecordSigner, vault: Vault, access_log: AccessLogService
     ) -> None:
         self._node = node
         self._author = author
         self._vault = vault
-        self._showing = showing
-        self._asked, self._answered = LookupRateLimiter(), LookupRateLimiter()
-        self._answering = asyncio.Lock()
+        self._access_log = access_log
+        self._inquiry_rate_limiter, self._replies_rate_limiter = (
+            LookupRateLimiter(),
+            LookupRateLimiter(),
+        )
+        self._reply_lock = asyncio.Lock()
 
-    # As the office that is asked.
+    # The receiving department's side.
 
-    async def serve_question(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
-        """Serve `ASK`. Raises RpcError."""
+    async def serve_inquiry(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+        """Handle the `subject-inquiry` RPC: store an inquiry in the vault."""
         try:
-            wanted = _ASK.decode(body)
+            request = _INQUIRY_REQUEST.decode(body)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        person = self._person(sender, wanted.portal, wanted.sign_in, self._asked)
-        question = wanted.question
+        person = self._authenticate(
+            sender, request.portal, request.sign_in, self._inquiry_rate_limiter
+        )
+        subject_inquiry = request.inquiry
 
-        def waiting() -> int:
-            return sum(1 for each in self._of(person.by) if each.asked.answer is None)
+        def count_open() -> int:
+            return sum(
+                1 for each in self._list_inquiries(person.principal) if each.thread.reply is None
+            )
 
-        if await in_thread(waiting) >= QUESTIONS_MAX:
-            raise RpcError("looked-too-often", f"{QUESTIONS_MAX} questions wait for an answer")
-        ids = () if question.exchange_id is None else (question.exchange_id,)
-        told = await in_thread(self._showing.told, ids, frozenset(person.identifiers))
-        case = told[0].case if told and told[0] is not None else None
-        asked = AskedQuestion(question, None, 0)
-        held = HeldQuestion(asked, person.by, person.identifiers, case, None)
+        if await in_thread(count_open) >= INQUIRIES_MAX:
+            raise RpcError("lookup-rate-limited", f"{INQUIRIES_MAX} inquiries are already open")
+        ids = () if subject_inquiry.exchange_id is None else (subject_inquiry.exchange_id,)
+        details = await in_thread(self._access_log.get_details, ids, frozenset(person.identifiers))
+        case = details[0].case if details and details[0] is not None else None
+        thread = InquiryThread(subject_inquiry, None, 0)
+        stored = StoredInquiry(thread, person.principal, person.identifiers, case, None)
         try:
-            await self._vault.keep_question(self._committed(question), held.by, encode(held))
+            await self._vault.put_inquiry(
+                self._commit(subject_inquiry), stored.principal, encode(stored)
+            )
         except Unavailable:
             raise RpcError("disk-unavailable", DISK_UNAVAILABLE) from None
-        yield b"kept"
+        yield b"stored"
 
-    async def serve_answers(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
-        """Serve `ANSWERS`. Raises RpcError."""
+    async def serve_replies(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
+        """Handle the `subject-replies` RPC: list a person's inquiries with their replies."""
         try:
-            wanted = _WANTED.decode(body)
+            request = _REPLIES_REQUEST.decode(body)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
-        person = self._person(sender, wanted.portal, wanted.sign_in, self._answered)
+        person = self._authenticate(
+            sender, request.portal, request.sign_in, self._replies_rate_limiter
+        )
 
-        def listed() -> bytes:
-            # Her questions about a child whom she represents belong to the list of the child.
-            mine = chain(*map(self._of, person.names))
-            about = set(person.identifiers)
-            found = (each.asked for each in mine if about & set(each.identifiers))
-            return encode(tuple(nlargest(QUESTIONS_MAX, found, key=_place)))
+        def encode_threads() -> bytes:
+            # Inquiries about a represented person, such as a child, are listed under that person.
+            sent = chain(*map(self._list_inquiries, person.names))
+            subject_identifiers = set(person.identifiers)
+            threads = (
+                stored.thread for stored in sent if subject_identifiers & set(stored.identifiers)
+            )
+            return encode(tuple(nlargest(INQUIRIES_MAX, threads, key=_priority)))
 
-        yield await in_thread(listed)
+        yield await in_thread(encode_threads)
 
-    def _of(self, person: str) -> Sequence[HeldQuestion]:
-        """Return a person's questions, each once, with the answer that the ledger has. Blocks."""
-        found: dict[bytes, HeldQuestion] = {}
-        for held in map(_HELD.decode, self._vault.questions_of(person)):
-            if held.question_id is None:
-                found.setdefault(held.asked.question.blinding, held)
-            elif self._is_given(held.question_id, held.asked):
-                found[held.asked.question.blinding] = held
-        return list(found.values())
+    def _list_inquiries(self, person: str) -> Sequence[StoredInquiry]:
+        """Return a person's inquiries, each with the reply that the ledger commits to. Blocking."""
+        by_blinding: dict[bytes, StoredInquiry] = {}
+        for stored in map(_STORED.decode, self._vault.find_inquiries(person)):
+            if stored.inquiry_id is None:
+                by_blinding.setdefault(stored.thread.inquiry.blinding, stored)
+            elif self._is_recorded_reply(stored.inquiry_id, stored.thread):
+                by_blinding[stored.thread.inquiry.blinding] = stored
+        return list(by_blinding.values())
 
-    def _is_given(self, question_id: bytes, answered: AskedQuestion) -> bool:
-        """Return whether the ledger has this answer, and no other one."""
-        known = question(self._node.view(), question_id)
-        given = None if known is None or known.answer is None else known.answer.reason
-        return given is not None and commitment_in(given) == self._committed(answered)
+    def _is_recorded_reply(self, inquiry_id: bytes, thread: InquiryThread) -> bool:
+        """Return True if the ledger commits to exactly this reply."""
+        state = get_inquiry(self._node.view(), inquiry_id)
+        reply_text = None if state is None or state.reply is None else state.reply.reason
+        return reply_text is not None and extract_commitment(reply_text) == self._commit(thread)
 
-    def held(self, known: QuestionState) -> HeldQuestion | None:
-        """Return a person's question, or None if this node does not have it. Blocks.
+    def get_stored(self, state: InquiryState) -> StoredInquiry | None:
+        """Return the content of an inquiry, or None if this node does not have it. Blocking.
 
-        It has the answer that the ledger has, unless another node of the department keeps that.
+        It includes the recorded reply, unless that is stored at another node of the department.
         """
-        texts = (known.answer and known.answer.reason, known.asked.reason)
-        for which in (commitment_in(text) for text in texts if text):
-            content = None if which is None else self._vault.question(which)
+        texts = (state.reply and state.reply.reason, state.body.reason)
+        for digest in (extract_commitment(text) for text in texts if text):
+            content = None if digest is None else self._vault.get_inquiry(digest)
             if content is not None:
-                return _HELD.decode(content)
+                return _STORED.decode(content)
         return None
 
-    async def answer(self, known: QuestionState, held: HeldQuestion, text: str) -> str:
-        """Keep an answer. The person sees it once the ledger has the text that this returns.
+    async def store_reply(self, state: InquiryState, stored: StoredInquiry, text: str) -> str:
+        """Store a reply, and return the text to record on the ledger.
 
-        The same answer gives the same text again. Raises Unavailable.
+        The person sees the reply once that text is recorded. Idempotent: the same reply yields the
+        same text.
+
+        Raises:
+            Unavailable: The vault cannot be written.
         """
-        async with self._answering:
-            answered = await in_thread(self._kept, known, held.by, text)
-            if answered is None:
-                answered = AskedQuestion(held.asked.question, text, self._node.clock.now_ms())
-                kept = msgspec.structs.replace(held, asked=answered, question_id=known.question_id)
-                await self._vault.keep_question(self._committed(answered), held.by, encode(kept))
-        return ANSWERED.format(self._committed(answered).hex())
+        async with self._reply_lock:
+            thread = await in_thread(self._find_reply, state, stored.principal, text)
+            if thread is None:
+                thread = InquiryThread(stored.thread.inquiry, text, self._node.clock.now_ms())
+                updated = msgspec.structs.replace(
+                    stored, thread=thread, inquiry_id=state.inquiry_id
+                )
+                await self._vault.put_inquiry(
+                    self._commit(thread), stored.principal, encode(updated)
+                )
+        return REPLY_LEDGER_TEXT.format(self._commit(thread).hex())
 
-    def _kept(self, known: QuestionState, person: str, text: str) -> AskedQuestion | None:
-        """Return an answer of this text that somebody has sent before, or None. Blocks."""
-        for each in map(_HELD.decode, self._vault.questions_of(person)):
-            if each.question_id == known.question_id and each.asked.answer == text:
-                return each.asked
+    def _find_reply(self, state: InquiryState, person: str, text: str) -> InquiryThread | None:
+        """Return a stored reply with the same text, or None. Blocking."""
+        for stored in map(_STORED.decode, self._vault.find_inquiries(person)):
+            if stored.inquiry_id == state.inquiry_id and stored.thread.reply == text:
+                return stored.thread
         return None
 
-    def _person(
-        self, sender: bytes, portal: str, token: str, looks: LookupRateLimiter
+    def _authenticate(
+        self, sender: bytes, portal: str, token: str, rate_limiter: LookupRateLimiter
     ) -> VerifiedSubject:
-        """Return the person who signed in. Raises RpcError."""
+        """Verify the portal and the ID token, and apply the rate limit. Raise `RpcError` if not."""
         view, now_ms = self._node.view(), self._node.clock.now_ms()
-        if not speaks_for(view, NodeId(sender), portal):
+        if not may_act_for(view, NodeId(sender), portal):
             raise RpcError("sign-in-refused", f"this node does not serve {portal}")
         try:
-            person = signed_in(view, token, portal=portal, now_ms=now_ms)
+            person = verify_id_token(view, token, portal=portal, now_ms=now_ms)
         except SignInRefused as error:
             raise RpcError(error.code, error.detail) from None
-        if looks.take(person.by, now_ms):
-            raise RpcError("looked-too-often", "this person has asked very often")
+        if rate_limiter.acquire(person.principal, now_ms):
+            raise RpcError("lookup-rate-limited", "too many requests from this person")
         return person
 
-    def _committed(self, content: PersonsQuestion | AskedQuestion) -> bytes:
-        """Return the commitment to a question, or to its answer."""
-        asked = content.question if isinstance(content, AskedQuestion) else content
+    def _commit(self, content: SubjectInquiry | InquiryThread) -> bytes:
+        """Return the commitment to an inquiry or to its reply."""
+        subject_inquiry = content.inquiry if isinstance(content, InquiryThread) else content
         return commitment(
             self._node.genesis.ledger_id,
             role="question",
-            blinding=asked.blinding,
+            blinding=subject_inquiry.blinding,
             content=encode(content),
         )
 
-    # As the portal.
+    # The portal's side.
 
-    async def ask(self, office: str, sign_in: str, question: PersonsQuestion) -> str:
-        """Give a question to the nodes of an office. Returns the text for the ledger.
+    async def send_inquiry(
+        self, department: str, sign_in: str, subject_inquiry: SubjectInquiry
+    ) -> str:
+        """Send an inquiry to a department's nodes, and return the text to record on the ledger.
 
-        Raises RpcError, or PeerUnavailable if none of them takes it.
+        Raises:
+            RpcError: The department refused the inquiry.
+            PeerUnavailable: None of its nodes responded.
         """
-        body = encode(InquiryRequest(self._author.department, sign_in, question))
-        taken = await ask_nodes(self._node, office, ASK, body)
-        if not taken:
-            raise PeerUnavailable(f"no node of {office} can be reached")
-        return ASKED.format(self._committed(question).hex())
+        body = encode(InquiryRequest(self._author.department, sign_in, subject_inquiry))
+        responses = await call_department(self._node, department, INQUIRY_METHOD, body)
+        if not responses:
+            raise PeerUnavailable(f"no node of {department} can be reached")
+        return INQUIRY_LEDGER_TEXT.format(self._commit(subject_inquiry).hex())
 
-    async def answers(self, office: str, sign_in: str) -> Sequence[AskedQuestion]:
-        """Return the person's questions to an office, the newest first. A silent one has none."""
+    async def fetch_replies(self, department: str, sign_in: str) -> Sequence[InquiryThread]:
+        """Return the person's inquiries to a department, newest first; none if it is down."""
         body = encode(RepliesRequest(self._author.department, sign_in))
-        found: dict[bytes, AskedQuestion] = {}
+        by_blinding: dict[bytes, InquiryThread] = {}
         try:
-            for each in await ask_nodes(self._node, office, ANSWERS, body):
-                for known in _ANSWERS.decode(each):
-                    key = known.question.blinding
-                    if key not in found or known.answer is not None:
-                        found[key] = known
+            for response in await call_department(self._node, department, REPLIES_METHOD, body):
+                for thread in _THREADS.decode(response):
+                    key = thread.inquiry.blinding
+                    if key not in by_blinding or thread.reply is not None:
+                        by_blinding[key] = thread
         except (Malformed, PeerUnavailable, RpcError) as error:
             log.warning(
-                "an office does not show a person's questions", office=office, error=str(error)
+                "cannot fetch a data subject's inquiries", office=department, error=str(error)
             )
-        return sorted(found.values(), key=lambda known: -known.question.asked_ms)
+        return sorted(by_blinding.values(), key=lambda thread: -thread.inquiry.asked_ms)
 
 
-async def ask_nodes(node: Node, office: str, name: str, body: bytes) -> list[bytes]:
-    """Ask all nodes of an office at the same time. Returns what came within ASK_S.
+async def call_department(node: Node, department: str, name: str, body: bytes) -> list[bytes]:
+    """Call all nodes of a department concurrently, and return the responses that arrive in time.
 
-    Raises RpcError if none answers and one refuses.
+    Raises:
+        RpcError: No node succeeded, and at least one returned an error.
     """
     view, network = node.view(), node.network
-    assert network is not None, "a running node has one"
+    assert network is not None, "a running node has a network"
 
-    async def ask(node_id: bytes) -> bytes | RpcError | None:
+    async def call(node_id: bytes) -> bytes | RpcError | None:
         try:
-            method = method_at(view, node_id, name, office)
-            async with asyncio.timeout(ASK_S):
-                chunks = network.call(node_id, method, body, timeout_s=ASK_S)
-                return await whole(chunks, ANSWER_BYTES_MAX)
+            method = method_at(view, node_id, name, department)
+            async with asyncio.timeout(RPC_TIMEOUT_S):
+                chunks = network.call(node_id, method, body, timeout_s=RPC_TIMEOUT_S)
+                return await whole(chunks, RESPONSE_BYTES_MAX)
         except RpcError as error:
             return error
         except (PeerUnavailable, TimeoutError):
             return None
 
-    served_by = member(view, serving(view, office))
-    found = await asyncio.gather(*map(ask, () if served_by is None else served_by.nodes))
-    answers = [each for each in found if isinstance(each, bytes)]
-    refused = [each for each in found if isinstance(each, RpcError)]
-    if refused and not answers:
-        raise refused[0]
-    return answers
+    serving_member = get_member(view, get_serving_department(view, department))
+    results = await asyncio.gather(
+        *map(call, () if serving_member is None else serving_member.nodes)
+    )
+    responses = [result for result in results if isinstance(result, bytes)]
+    errors = [result for result in results if isinstance(result, RpcError)]
+    if errors and not responses:
+        raise errors[0]
+    return responses

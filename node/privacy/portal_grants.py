@@ -1,8 +1,9 @@
-"""The grants by which portals ask for the uses of people's data. No steward has to think of them.
+"""Automatically maintains the grants under which portals request access logs.
 
-Once ballots name a portal, each department with data about people publishes `uses-of-data`. The
-portal's node requests a grant on it, and the department's node approves it. A steward can revoke
-that grant like any other: then people see that this department refuses.
+Once governance approves a portal, each department with personal data publishes `access-log`. The
+portal's node requests a grant on it, and the department's node approves it, without involving a
+steward. A steward can revoke that grant like any other; data subjects then see that the department
+refuses.
 """
 
 from collections.abc import Iterator
@@ -10,15 +11,15 @@ from itertools import islice
 
 import structlog
 
-from contracts.catalogue import PEOPLES_USES, DatasetOffer, dataset, parse_dataset
-from contracts.consortium import departments_in_force, setting
-from contracts.grants import Grant, GrantApprove, GrantRequest, grant
-from contracts.issuers import portals
+from contracts.catalogue import ACCESS_LOG_DATASET, DatasetOffer, get_dataset, parse_dataset
+from contracts.consortium import get_active_departments, get_setting
+from contracts.grants import Grant, GrantApprove, GrantRequest, get_grant
+from contracts.issuers import get_portal_departments
 from contracts.limits import Limits
-from contracts.state import View, dataset_key, held_list
-from contracts.vocabularies import ACCESS
+from contracts.state import View, consumer_grants_list, dataset_key
+from contracts.vocabularies import SUBJECT_ACCESS_TERMS
 from ledger.codec import Format, encode
-from ledger.store_keys import LIST_ITEM, place_of, state_key
+from ledger.store_keys import LIST_ITEM, hash_key, state_key
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import TIMEOUT_S
 from node.privacy.access_log import DESCRIPTION
@@ -26,114 +27,126 @@ from node.replica import ports
 from node.runtime.node import Node
 from node.system.periodic import run_periodically
 
-LOOK_S = 10.0
-"""Seconds between two looks at the ledger."""
+POLL_INTERVAL_S = 10.0
+"""Interval at which the ledger is polled."""
 
-RENEWED_MS = 30 * 86_400_000
-"""Time before the end of a grant at which the portal requests the next one."""
+RENEW_BEFORE_MS = 30 * 86_400_000
+"""How long before a grant expires the portal requests the next one."""
 
-VALID_MS = 5 * 365 * 86_400_000
-"""Longest validity of a grant, in milliseconds. The consortium may allow less."""
+VALIDITY_MS_MAX = 5 * 365 * 86_400_000
+"""Maximum validity of a portal's grant. The consortium may set a lower limit."""
 
-READ_MAX = 16
-"""Newest grants of a portal that a look reads. Its nodes may request several at once."""
+RECENT_GRANTS_MAX = 16
+"""Number of a portal's newest grants to check. Its nodes may request several concurrently."""
 
-DECIDED = ("refused", "revoked", "suspended", "withdrawn")
-"""Statuses that people have given a grant. The node leaves them as they are."""
+MANUAL_STATUSES = ("refused", "revoked", "suspended", "withdrawn")
+"""Grant statuses that result from a person's decision, which the node never overrides."""
 
 log = structlog.get_logger("concordat.exchange")
 
 
-class Portals:
-    """Publishes, requests and approves for one department all that portals need."""
+class PortalGrantManager:
+    """Publishes a department's access log dataset, and requests and approves its grants."""
 
     def __init__(self, *, node: Node, author: RecordSigner) -> None:
         self._node = node
         self._author = author
-        self._told = ""
+        self._last_error = ""
 
     async def run(self) -> None:
-        """Publish, request and approve what is missing, every ten seconds."""
+        """Call `reconcile` every `POLL_INTERVAL_S`."""
         await self._node.until_whole()
-        await run_periodically(self.look, interval_s=LOOK_S)
+        await run_periodically(self.reconcile, interval_s=POLL_INTERVAL_S)
 
-    async def look(self) -> None:
-        """Do the next step for each portal."""
-        view, own = self._node.view(), self._author.department
-        named = portals(view)
-        if not named:
+    async def reconcile(self) -> None:
+        """Publish, approve and request whatever the portals are missing."""
+        view, department = self._node.view(), self._author.department
+        portal_departments = get_portal_departments(view)
+        if not portal_departments:
             return
-        in_force = departments_in_force(view)
-        if own not in in_force:
+        active = get_active_departments(view)
+        if department not in active:
             return
-        if dataset(view, own, PEOPLES_USES) is None and self._has_people():
-            offer = DatasetOffer(PEOPLES_USES, "personal", "conditional", True)
-            await self._record("dataset.publish", offer, document=encode(DESCRIPTION))
-        for portal in named:  # any member may request grants, so the list of all has no limit
-            held = held_list(portal, own, PEOPLES_USES)
-            for known in islice(_listed(self._node, held, reverse=True), READ_MAX):
-                waits = known.status == "requested" and known.pending
-                # Under a deferred grant people would not see who looked at their lists.
-                if waits and known.request.disclosure != "deferred":
-                    await self._record("grant.approve", GrantApprove(known.grant_id))
-        for provider in in_force if own in named else ():
-            offered = dataset(view, provider, PEOPLES_USES)
-            if offered is not None and offered.status == "offered" and self._lacks(provider):
-                await self._record("grant.request", self._request(view, provider))
+        if get_dataset(view, department, ACCESS_LOG_DATASET) is None and self._has_personal_data():
+            offer = DatasetOffer(ACCESS_LOG_DATASET, "personal", "conditional", True)
+            await self._submit("dataset.publish", offer, document=encode(DESCRIPTION))
+        for portal in portal_departments:  # per portal: the list of all requests is unbounded
+            list_key = consumer_grants_list(portal, department, ACCESS_LOG_DATASET)
+            for grant_state in islice(
+                _iter_grants(self._node, list_key, reverse=True), RECENT_GRANTS_MAX
+            ):
+                is_pending = grant_state.status == "requested" and grant_state.pending
+                # Under a deferred grant, people would not see who read their log.
+                if is_pending and grant_state.request.disclosure != "deferred":
+                    await self._submit("grant.approve", GrantApprove(grant_state.grant_id))
+        for provider in active if department in portal_departments else ():
+            dataset_state = get_dataset(view, provider, ACCESS_LOG_DATASET)
+            if (
+                dataset_state is not None
+                and dataset_state.status == "offered"
+                and self._needs_grant(provider)
+            ):
+                await self._submit("grant.request", self._build_request(view, provider))
 
-    def _has_people(self) -> bool:
-        """Return True if this department has published data about people."""
+    def _has_personal_data(self) -> bool:
+        """Return True if this department has published a dataset with a subject field."""
         prefix = state_key(dataset_key(self._author.department, ""))
-        found = self._node.store.scan(prefix, prefix + b"\xff")
-        return any(parse_dataset(value).subject_field is not None for _, value in found)
+        entries = self._node.store.scan(prefix, prefix + b"\xff")
+        return any(parse_dataset(value).subject_field is not None for _, value in entries)
 
-    def _lacks(self, provider: str) -> bool:
-        known = newest_access(self._node, self._author.department, provider)
-        if known is None:
+    def _needs_grant(self, provider: str) -> bool:
+        grant_state = latest_portal_grant(self._node, self._author.department, provider)
+        if grant_state is None:
             return True
-        soon_ms = self._node.ledger_clock.now_ms() + RENEWED_MS
-        is_open = known.status not in (*DECIDED, "requested")
-        return is_open and known.request.valid_until_ms <= soon_ms
+        renewal_ms = self._node.ledger_clock.now_ms() + RENEW_BEFORE_MS
+        is_open = grant_state.status not in (*MANUAL_STATUSES, "requested")
+        return is_open and grant_state.request.valid_until_ms <= renewal_ms
 
-    def _request(self, view: View, provider: str) -> GrantRequest:
+    def _build_request(self, view: View, provider: str) -> GrantRequest:
         now_ms = self._node.ledger_clock.now_ms()
-        purpose, legal_basis = ACCESS
+        purpose, legal_basis = SUBJECT_ACCESS_TERMS
         return GrantRequest(
             provider=provider,
-            dataset=PEOPLES_USES,
+            dataset=ACCESS_LOG_DATASET,
             fields=tuple(sorted(each.name for each in DESCRIPTION.fields)),
             purpose=purpose,
             description="people’s access to their data",
             legal_basis=legal_basis,
             legal_reference="",
             valid_from_ms=now_ms,
-            valid_until_ms=now_ms + min(VALID_MS, setting(view, "grant-validity-max-ms")),
+            valid_until_ms=now_ms
+            + min(VALIDITY_MS_MAX, get_setting(view, "grant-validity-max-ms")),
             limits=Limits(subjects_named=True),
             onward=False,
             disclosure="folded",
         )
 
-    async def _record(self, kind: str, body: Format, *, document: bytes | None = None) -> None:
-        """Put a record on the ledger. Another node of the department may have been first."""
+    async def _submit(self, kind: str, body: Format, *, document: bytes | None = None) -> None:
+        """Submit a record. A rejection is only logged: another node may have been first."""
         record = self._author.build(
             UnsignedRecord(kind, body, "node", document=document)
         ).to_bytes()
         outcome = await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
-        said = "" if isinstance(outcome, ports.Accepted) else f"{kind}: {outcome}"
-        if said and said != self._told:
-            log.warning("a step for people's portals is not recorded", why=said)
-        self._told = said
+        error = "" if isinstance(outcome, ports.Accepted) else f"{kind}: {outcome}"
+        if error and error != self._last_error:
+            log.warning("cannot record portal grant setup", why=error)
+        self._last_error = error
 
 
-def newest_access(node: Node, portal: str, provider: str) -> Grant | None:
-    """Return the newest grant by which a portal asks a provider, or None."""
-    return next(_listed(node, held_list(portal, provider, PEOPLES_USES), reverse=True), None)
+def latest_portal_grant(node: Node, portal: str, provider: str) -> Grant | None:
+    """Return a portal's newest grant on a provider's access log, or None."""
+    return next(
+        _iter_grants(
+            node, consumer_grants_list(portal, provider, ACCESS_LOG_DATASET), reverse=True
+        ),
+        None,
+    )
 
 
-def _listed(node: Node, list_key: bytes, *, reverse: bool = False) -> Iterator[Grant]:
-    """Yield the grants of a list, in order."""
-    view, items = node.view(), LIST_ITEM + place_of(list_key)
-    for _, grant_id in node.store.scan(items, items + b"\xff" * 8, reverse=reverse):
-        known = grant(view, grant_id)
-        assert known is not None, "a listed grant is in the state"
-        yield known
+def _iter_grants(node: Node, list_key: bytes, *, reverse: bool = False) -> Iterator[Grant]:
+    """Yield the grants in a list on the ledger."""
+    view, prefix = node.view(), LIST_ITEM + hash_key(list_key)
+    for _, grant_id in node.store.scan(prefix, prefix + b"\xff" * 8, reverse=reverse):
+        grant_state = get_grant(view, grant_id)
+        assert grant_state is not None, "a listed grant is in the state"
+        yield grant_state

@@ -1,11 +1,11 @@
-"""Indexes of uses: a department publishes its own, and counts those of others when it is drawn.
+"""Publishes a department's usage index, and recounts other providers' indexes when selected.
 
-    provider:  receipts + vault ── index ── subjects.index
-    another:   receipts + OPENED ── index again ── subjects.recount, and LISTED if it differs
+    provider:   receipts + vault ── build index ── subjects.index
+    recounter:  receipts + `open-tags` RPC ── rebuild index ── subjects.recount
+                                                  └─ on a mismatch, `index-entry` RPC ── proof
 
-Each index stands in a store of its own (`audit.usage_index`), which grows from one time to the
-next. The work takes place in a thread. `contracts.usage_index` says what an index covers, and whose
-turn it is.
+Each index has its own store (`audit.usage_index`) and is extended incrementally, in a thread.
+`contracts.usage_index` defines what an index covers and which department has to recount it.
 """
 
 import asyncio
@@ -33,21 +33,28 @@ from audit.usage_index import (
     result,
     shown_value,
 )
-from contracts.consortium import departments_in_force, member, node, nodes, serving, setting
+from contracts.consortium import (
+    get_active_departments,
+    get_active_nodes,
+    get_member,
+    get_node,
+    get_serving_department,
+    get_setting,
+)
 from contracts.exchanges import Receipt
-from contracts.grants import grant
-from contracts.refusals import moment
+from contracts.grants import get_grant
+from contracts.refusals import format_time
 from contracts.state import View
 from contracts.usage_index import (
     IndexState,
     SubjectsIndex,
     SubjectsRecount,
-    disclosed,
-    has_to_count,
-    index_of,
-    is_counted,
-    newest_index,
-    recounters,
+    get_index,
+    get_latest_index,
+    get_recounters,
+    is_disclosed,
+    is_recount_settled,
+    must_recount,
 )
 from ledger.blocks import block_hash, parse_block_header
 from ledger.codec import Decoder, Format, encode
@@ -69,309 +76,348 @@ from node.system.files import private_folder, write_whole
 from node.system.periodic import run_periodically
 from node.system.threads import in_thread
 
-OPENED = "opened-tags"
-"""The method: takes up to OPENED_MAX exchange ids, joined. Returns tags of the first of them."""
+OPEN_TAGS_METHOD = "open-tags"
+"""Name of the RPC that takes concatenated exchange ids and returns the tags of a prefix of them."""
 
-LISTED = "listed-uses"
-"""The method: takes a key of the provider's index. Returns `shown_value`, or nothing."""
+INDEX_ENTRY_METHOD = "index-entry"
+"""Name of the RPC that takes a key of the provider's index and returns its value, if any."""
 
-OPENED_MAX = RECEIPTS_MAX
+OPEN_TAGS_IDS_MAX = RECEIPTS_MAX
 
-ASK_S = 5.0
-"""Seconds for which a node waits for each part of an answer."""
+RPC_TIMEOUT_S = 5.0
+"""Timeout for each part of an RPC response."""
 
-ANSWER_BYTES = 1024 * 1024
-"""Bytes of tags after which an answer ends."""
+RESPONSE_TARGET_BYTES = 1024 * 1024
+"""A response ends once its tags exceed this size."""
 
-ANSWER_BYTES_MAX = 64 * 1024 * 1024
-"""Limit of an answer, in bytes."""
+RESPONSE_BYTES_MAX = 64 * 1024 * 1024
+"""Maximum size of a response."""
 
-COUNT_S = 60.0
-"""Longest time for which one provider's answers keep a look, in seconds. The next look goes on."""
+RECOUNT_BUDGET_S = 60.0
+"""Time budget for the RPCs to one provider. The next poll continues where this one stopped."""
 
-REST = 3
-"""An index rests this many times as long as it has been at work, so that exchanges go on."""
+THROTTLE_FACTOR = 3
+"""Indexing sleeps this many times as long as it has worked, to leave CPU time for exchanges."""
 
-OVERTAKEN = ("invalid-index", "already-counted")
-"""Refusals if another node of the department was first."""
+DUPLICATE_REJECTIONS = ("invalid-index", "already-recounted")
+"""Rejections that mean that another node of the department was first."""
 
-LOOK_S = 10.0
-"""Seconds between two looks at the ledger."""
+POLL_INTERVAL_S = 10.0
+"""Interval at which the ledger is polled."""
 
-PUBLISHED_TRIES = 3
-"""Newest indexes with which a node compares its own store."""
+RECENT_INDEXES_MAX = 3
+"""Number of recently published indexes with which a node compares its own store."""
 
-TURNS = 24
-"""Departments whose turn to count an index comes before the next one is due."""
+RECOUNT_SLOTS = 24
+"""Number of departments that become due to recount an index before the next index is due."""
 
-IF_DAMAGED = "Stop the node, remove this folder, and start the node. It makes the index anew."
+CORRUPTION_REMEDY = (
+    "Stop the node, remove this directory, and start the node. It rebuilds the index."
+)
 
 log = structlog.get_logger("concordat.exchange")
 
-_ANSWER: Decoder[tuple[OpenedTags | None, ...]] = Decoder(
-    tuple[OpenedTags | None, ...], what="opened tags", bytes_max=ANSWER_BYTES_MAX
+_TAGS_RESPONSE: Decoder[tuple[OpenedTags | None, ...]] = Decoder(
+    tuple[OpenedTags | None, ...], what="opened tags", bytes_max=RESPONSE_BYTES_MAX
 )
 
-_FAILURES = (RpcError, PeerUnavailable, Unavailable, LedgerError, NotCertified, Unprovable)
-"""Failures that need no trace in the log."""
+_EXPECTED_ERRORS = (RpcError, PeerUnavailable, Unavailable, LedgerError, NotCertified, Unprovable)
+"""Errors that are logged without a traceback."""
 
 
 class UsageIndexer:
-    """The indexes that one department makes: its own, and those that it counts again."""
+    """Builds a department's own usage index, and the indexes that it has to recount."""
 
-    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, folder: Path) -> None:
+    def __init__(self, *, node: Node, author: RecordSigner, vault: Vault, directory: Path) -> None:
         self._node = node
         self._author = author
         self._vault = vault
-        self._folder = folder
+        self._directory = directory
         self._stores: dict[str, SideStore] = {}
         self._published: tuple[int, Get] | None = None
-        self._opening = Lock()
+        self._stores_lock = Lock()
         self._senders: set[bytes] = set()
-        self._waits: dict[str, str] = {}
-        self._settled: dict[str, bytes] = {}
+        self._last_errors: dict[str, str] = {}
+        self._recounted: dict[str, bytes] = {}
         self._published_ms = 0
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._ends_s: dict[str, float] = {}
-        self._question: Future[bytes | None] | None = None
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="indexing")
+        self._deadlines_s: dict[str, float] = {}
+        self._pending_call: Future[bytes | None] | None = None
+        self._executor = ThreadPoolExecutor(1, thread_name_prefix="indexing")
         self._stopping = Event()
 
     async def run(self) -> None:
-        """Publish and count whatever is due, every ten seconds."""
+        """Call `poll` every `POLL_INTERVAL_S`."""
         await self._node.until_whole()
         self._stopping.clear()
-        looking = asyncio.create_task(run_periodically(self.look, interval_s=LOOK_S))
+        poller = asyncio.create_task(run_periodically(self.poll, interval_s=POLL_INTERVAL_S))
         try:
-            await asyncio.wait([looking])
-            looking.result()
-        finally:  # a thread may be at work, and wait for another node
+            await asyncio.wait([poller])
+            poller.result()
+        finally:  # the thread may be running, or waiting for another node
             self._stopping.set()
-            if self._question is not None:
-                self._question.cancel()
-            looking.cancel()
-            await asyncio.gather(looking, return_exceptions=True)
+            if self._pending_call is not None:
+                self._pending_call.cancel()
+            poller.cancel()
+            await asyncio.gather(poller, return_exceptions=True)
 
-    async def look(self) -> None:
-        """Publish this department's index if it is due, and count others if it is its turn."""
+    async def poll(self) -> None:
+        """Publish this department's index and recount other indexes, if due."""
         self._loop = asyncio.get_running_loop()
         if not self.settled_ms():
-            return  # the store may be empty still
-        if not self._unpublished_ms() and not any(self._unsettled()):
+            return  # the store may still be empty
+        if not self._unpublished_ms() and not any(self._recount_candidates()):
             return
         if await self._node.read_barrier(timeout_s=TIMEOUT_S) is None:
-            return  # this node may lack blocks
+            return  # this node may be missing blocks
         if until_ms := self._unpublished_ms():
-            with self._trying(self._author.department):
+            with self._log_errors(self._author.department):
                 await self._publish(until_ms)
                 self._published_ms = until_ms
-        for provider, known in self._unsettled():
-            if self._is_due(self._node.view(), provider, known):
-                with self._trying(provider):
-                    await self._count(provider, known)
-                    self._settled[provider] = known.record_id
+        for provider, state in self._recount_candidates():
+            if self._is_recount_due(self._node.view(), provider, state):
+                with self._log_errors(provider):
+                    await self._recount(provider, state)
+                    self._recounted[provider] = state.record_id
                 if (store := self._stores.pop(provider, None)) is not None:
                     await in_thread(store.close)
 
     def _unpublished_ms(self) -> int:
-        """Return up to which moment this department's index is due, 0 if it is not."""
+        """Return the end time of this department's index that is due, or 0 if none is."""
         view, now_ms = self._node.view(), self._node.ledger_clock.now_ms()
-        settled_ms, every_ms = self.settled_ms(), setting(view, "index-every-ms")
+        settled_ms, every_ms = self.settled_ms(), get_setting(view, "index-interval-ms")
         until_ms = settled_ms - settled_ms % every_ms
-        latest_ms = until_ms + every_ms + setting(view, "record-window-ms")
+        latest_ms = until_ms + every_ms + get_setting(view, "record-window-ms")
         return until_ms if self._published_ms < until_ms and now_ms < latest_ms else 0
 
-    def _unsettled(self) -> Iterator[tuple[str, IndexState]]:
-        """Yield the newest index of each provider that this department may have to count."""
+    def _recount_candidates(self) -> Iterator[tuple[str, IndexState]]:
+        """Yield each provider's latest index that this department may have to recount."""
         view, settled_ms = self._node.view(), self.settled_ms()
         for provider in _providers(view):
-            known = newest_index(view, provider)
-            if known is None or known.index.until_ms > settled_ms:
+            state = get_latest_index(view, provider)
+            if state is None or state.index.until_ms > settled_ms:
                 continue
-            if self._settled.get(provider) != known.record_id:
-                yield provider, known
+            if self._recounted.get(provider) != state.record_id:
+                yield provider, state
 
     def settled_ms(self) -> int:
-        """Return the time of the newest certified block, but at most this clock's, or else 0.
+        """Return the time up to which receipts are final, or 0 without a certified block.
 
-        Until a block has a later time, others may bring receipts from before. Until it is
-        certified, its receipts may go, if the departments continue the ledger. A leader may date
-        blocks too late, and an index cannot be taken back: it would show deferred uses early.
+        This is the timestamp of the latest certified block: earlier receipts can still arrive until
+        a block has a later timestamp, and uncertified receipts can be lost in a disaster recovery.
+        It is capped by the local clock, because a leader may postdate blocks, and a published index
+        would then irrevocably disclose deferred accesses too early.
         """
         get, newest = self._node.store.get, self._node.certificate
-        place = None if newest is None else find_header(get, newest.height)
-        if place is None:
+        leaf_index = None if newest is None else find_header(get, newest.height)
+        if leaf_index is None:
             return 0
-        return min(parse_block_header(read_leaf(get, place)).time_ms, self._node.clock.now_ms())
+        return min(
+            parse_block_header(read_leaf(get, leaf_index)).time_ms, self._node.clock.now_ms()
+        )
 
     @contextlib.contextmanager
-    def _trying(self, provider: str) -> Iterator[None]:
-        """Log a failure once. Each look tries again, and goes on with the other providers."""
+    def _log_errors(self, provider: str) -> Iterator[None]:
+        """Suppress errors, and log each once. Other providers proceed; the next poll retries."""
         try:
             yield
         except Exception as error:
-            if self._waits.get(provider) != str(error):
+            if self._last_errors.get(provider) != str(error):
                 log.warning(
-                    "an index of uses waits",
+                    "usage index is delayed",
                     provider=provider,
                     error=str(error),
                     remedy=getattr(error, "remedy", ""),
-                    exc_info=not isinstance(error, _FAILURES),
+                    exc_info=not isinstance(error, _EXPECTED_ERRORS),
                 )
-            self._waits[provider] = str(error)
+            self._last_errors[provider] = str(error)
         else:
-            self._waits.pop(provider, None)
+            self._last_errors.pop(provider, None)
 
     async def serve_tags(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
-        """Serve `OPENED`. Raises RpcError."""
-        until_ms = self._shown_until(sender)
-        if not body or len(body) % HASH_BYTES or len(body) > HASH_BYTES * OPENED_MAX:
-            raise RpcError("malformed-request", f"it takes 1 to {OPENED_MAX} exchange ids")
-        ids = [body[at : at + HASH_BYTES] for at in range(0, len(body), HASH_BYTES)]
+        """Handle the `open-tags` RPC, for one request per sender at a time."""
+        until_ms = self._authorize_reader(sender)
+        if not body or len(body) % HASH_BYTES or len(body) > HASH_BYTES * OPEN_TAGS_IDS_MAX:
+            raise RpcError("malformed-request", f"expected 1 to {OPEN_TAGS_IDS_MAX} exchange ids")
+        ids = [body[offset : offset + HASH_BYTES] for offset in range(0, len(body), HASH_BYTES)]
         async with OneQuestion(self._senders, sender):
-            answer = await in_thread(self._opened_here, ids, until_ms)
-            for at in range(0, len(answer), ANSWER_BYTES):
-                yield answer[at : at + ANSWER_BYTES]
+            response = await in_thread(self._encode_local_openings, ids, until_ms)
+            for offset in range(0, len(response), RESPONSE_TARGET_BYTES):
+                yield response[offset : offset + RESPONSE_TARGET_BYTES]
 
-    async def serve_uses(self, sender: bytes, key: bytes) -> AsyncIterator[Part]:
-        """Serve `LISTED`. Raises RpcError."""
-        self._shown_until(sender)
-        value = await in_thread(lambda: shown_value(self._store(self._author.department).get, key))
+    async def serve_index_entry(self, sender: bytes, key: bytes) -> AsyncIterator[Part]:
+        """Handle the `index-entry` RPC."""
+        self._authorize_reader(sender)
+        value = await in_thread(
+            lambda: shown_value(self._open_store(self._author.department).get, key)
+        )
         if value is not None:
             yield value
 
     def close(self) -> None:
         """Close the stores."""
-        self._thread.shutdown()
+        self._executor.shutdown()
         self._published = None
         for store in self._stores.values():
             store.close()
 
-    def _shown_until(self, sender: bytes) -> int | None:
-        """Return up to which moment a node may see tags, None for all of them. Raises RpcError.
+    def _authorize_reader(self, sender: bytes) -> int | None:
+        """Authorize a node to read tags, and return the cutoff time for deferred grants.
 
-        The department's own nodes see all of them. Those of a department that has to count the
-        newest index do not see those of grants that are deferred at its end.
+        The department's own nodes may read all tags, and get None. Nodes of a department that has
+        to recount the latest index may not read tags of grants that are deferred at its end time.
+
+        Raises:
+            RpcError: The sender's department is not selected to recount the index.
         """
-        view, own = self._node.view(), self._author.department
-        known = node(view, sender)
-        asking = "" if known is None or known.retired_height is not None else known.department
-        if asking == serving(view, own):
+        view, department = self._node.view(), self._author.department
+        sender_node = get_node(view, sender)
+        requester = (
+            ""
+            if sender_node is None or sender_node.retired_height is not None
+            else sender_node.department
+        )
+        if requester == get_serving_department(view, department):
             return None
-        index = newest_index(view, own)
-        if index is None or not has_to_count(index, asking, self._turns(view, own, index)):
-            raise RpcError("not-your-turn", "another department counts this index again")
+        index = get_latest_index(view, department)
+        if index is None or not must_recount(
+            index, requester, self._due_recounters(view, department, index)
+        ):
+            raise RpcError("not-the-recounter", "another department has to recount this index")
         return index.index.until_ms
 
-    def _turns(self, view: View, provider: str, known: IndexState) -> Sequence[str]:
-        """Return the departments whose turn to count an index has come by now, in order."""
+    def _due_recounters(self, view: View, provider: str, state: IndexState) -> Sequence[str]:
+        """Return the departments that have become due to recount an index so far, in order."""
         get = self._node.store.get
-        place = find_header(get, known.act.height + 1)
-        if place is None:
+        leaf_index = find_header(get, state.event.height + 1)
+        if leaf_index is None:
             return ()
-        header = read_leaf(get, place)
+        header = read_leaf(get, leaf_index)
         waited_ms = self._node.clock.now_ms() - parse_block_header(header).time_ms
-        turn_ms = setting(view, "index-every-ms") // TURNS
-        return recounters(view, provider, block_hash(header))[: 1 + max(0, waited_ms) // turn_ms]
+        slot_ms = get_setting(view, "index-interval-ms") // RECOUNT_SLOTS
+        return get_recounters(view, provider, block_hash(header))[
+            : 1 + max(0, waited_ms) // slot_ms
+        ]
 
-    def _is_due(self, view: View, provider: str, known: IndexState) -> bool:
-        """Return True if it is this department's turn to count an index, and it matters still.
+    def _is_recount_due(self, view: View, provider: str, state: IndexState) -> bool:
+        """Return True if this department has to recount an index now.
 
-        It does if this department has counted it otherwise: a node that has begun again since knows
-        no alarm, and may lack the proof.
+        That includes an index that it has already disputed, because a node that has restarted since
+        then has lost its alarm and may be missing the proof.
         """
-        own, turns = self._author.department, self._turns(view, provider, known)
-        if has_to_count(known, own, turns):
+        department, due_departments = (
+            self._author.department,
+            self._due_recounters(view, provider, state),
+        )
+        if must_recount(state, department, due_departments):
             return True
-        if own not in known.differing and is_counted(known, own, turns):
-            self._settled[provider] = known.record_id
+        if department not in state.differing and is_recount_settled(
+            state, department, due_departments
+        ):
+            self._recounted[provider] = state.record_id
         return False
 
     async def _publish(self, until_ms: int) -> None:
-        """Bring the own index up to a moment, and record it unless another node of it has.
+        """Extend the department's index to `until_ms`, and record it unless another node has.
 
-        Raises as `_extended`.
+        Raises the same as `_extend_index`.
         """
-        own = self._author.department
-        before = newest_index(self._node.view(), own)
-        if before is None and not await in_thread(
-            self.has_uses, own, until_ms, executor=self._thread
+        department = self._author.department
+        previous = get_latest_index(self._node.view(), department)
+        if previous is None and not await in_thread(
+            self.has_uses, department, until_ms, executor=self._executor
         ):
             return
-        await in_thread(self._keep_published)  # people go on reading it while the next one is made
-        root, unopened = await in_thread(self._extended, own, until_ms, executor=self._thread)
-        if before is None or before.index.until_ms < until_ms:
-            await self._record("subjects.index", SubjectsIndex(until_ms, root, unopened))
-        await in_thread(self._keep_published)
+        await in_thread(self._snapshot_published)  # readers use the snapshot during the update
+        root, unopened = await in_thread(
+            self._extend_index, department, until_ms, executor=self._executor
+        )
+        if previous is None or previous.index.until_ms < until_ms:
+            await self._submit("subjects.index", SubjectsIndex(until_ms, root, unopened))
+        await in_thread(self._snapshot_published)
 
     def published(self) -> tuple[int, Get]:
-        """Return until when the newest index goes that this node can prove, and its store's `get`.
+        """Return the end time of the latest index that this node can prove, and its `get` function.
 
-        Blocks. Raises Unavailable if this node has none of the newest ones.
+        Blocking.
+
+        Raises:
+            Unavailable: The local index matches none of the recently published ones.
         """
-        found = self._published or self._keep_published()
-        if found is None:
-            raise Unavailable("this node is making its index of uses", remedy="Try again later.")
-        return found
+        snapshot = self._published or self._snapshot_published()
+        if snapshot is None:
+            raise Unavailable("this node is building its usage index", remedy="Try again later.")
+        return snapshot
 
-    def _keep_published(self) -> tuple[int, Get] | None:
-        """Take a snapshot of the own index, if it is as one that was published lately. Blocks."""
-        own, view = self._author.department, self._node.view()
-        get = self._store(own).as_now()
+    def _snapshot_published(self) -> tuple[int, Get] | None:
+        """Snapshot the department's index if it matches a recently published one. Blocking."""
+        department, view = self._author.department, self._node.view()
+        get = self._open_store(department).as_now()
         root, _ = result(get)
-        known = newest_index(view, own)
-        for _ in range(PUBLISHED_TRIES):
-            if known is None:
+        state = get_latest_index(view, department)
+        for _ in range(RECENT_INDEXES_MAX):
+            if state is None:
                 break
-            if known.index.root == root:
-                self._published = known.index.until_ms, get
+            if state.index.root == root:
+                self._published = state.index.until_ms, get
                 break
-            known = index_of(view, own, known.before_ms)
+            state = get_index(view, department, state.before_ms)
         return self._published
 
-    async def _count(self, provider: str, known: IndexState) -> None:
-        """Count a provider's index again, record the result, and look for what it left out."""
-        until_ms = known.index.until_ms
-        self._ends_s[provider] = asyncio.get_running_loop().time() + COUNT_S
-        root, unopened = await in_thread(self._extended, provider, until_ms, executor=self._thread)
-        if self._author.department not in known.differing:
-            found = SubjectsRecount(provider, until_ms, root, unopened)
-            await self._record("subjects.recount", found)
-        if (root, unopened) == (known.index.root, known.index.unopened):
-            self._node.alarms.is_over("uses-left-out", about=provider)
+    async def _recount(self, provider: str, state: IndexState) -> None:
+        """Recount a provider's index, record the result, and search for omissions if it differs."""
+        until_ms = state.index.until_ms
+        self._deadlines_s[provider] = asyncio.get_running_loop().time() + RECOUNT_BUDGET_S
+        root, unopened = await in_thread(
+            self._extend_index, provider, until_ms, executor=self._executor
+        )
+        if self._author.department not in state.differing:
+            recount = SubjectsRecount(provider, until_ms, root, unopened)
+            await self._submit("subjects.recount", recount)
+        if (root, unopened) == (state.index.root, state.index.unopened):
+            self._node.alarms.is_over("usage-index-mismatch", about=provider)
             return
-        self._ends_s[provider] = asyncio.get_running_loop().time() + COUNT_S
-        proof = self._folder / f"{provider}-{until_ms}.json"
+        self._deadlines_s[provider] = asyncio.get_running_loop().time() + RECOUNT_BUDGET_S
+        proof = self._directory / f"{provider}-{until_ms}.json"
         try:
             if not proof.exists():
-                await in_thread(self._prove, provider, known, proof, executor=self._thread)
+                await in_thread(
+                    self._write_omission_proof, provider, state, proof, executor=self._executor
+                )
         finally:
-            self._accuse(provider, known, proof)
+            self._raise_mismatch_alarm(provider, state, proof)
 
-    def _accuse(self, provider: str, known: IndexState, proof: Path) -> None:
-        """Tell the operator that a provider's index differs. proof: the file, if there is one."""
-        index = f"{provider}'s index of uses up to {moment(known.index.until_ms)}"
-        detail = f"{index} differs from this node's, and its nodes have shown no use that it lacks"
+    def _raise_mismatch_alarm(self, provider: str, state: IndexState, proof: Path) -> None:
+        """Raise the alarm that a provider's index differs, citing the proof file if it exists."""
+        index = f"{provider}'s usage index up to {format_time(state.index.until_ms)}"
+        detail = f"{index} differs from this node's recount, but no omission could be proven"
         if proof.exists():
-            detail = f"{index} lacks a use. The proof is {proof}"
-        self._node.alarms.stands(Alarm("uses-left-out", detail), about=provider)
+            detail = f"{index} omits an access. The proof is {proof}"
+        self._node.alarms.stands(Alarm("usage-index-mismatch", detail), about=provider)
 
-    def _extended(self, provider: str, until_ms: int) -> tuple[bytes, int]:
-        """Bring an index up to a moment. Returns its root, and the receipts without tags. Blocks.
+    def _extend_index(self, provider: str, until_ms: int) -> tuple[bytes, int]:
+        """Extend a provider's index to `until_ms`. Blocking.
 
-        Raises RpcError, PeerUnavailable, Unavailable, Malformed.
+        Returns:
+            The root, and the number of receipts whose tags could not be opened.
+
+        Raises:
+            RpcError: A node of the provider returned an error.
+            PeerUnavailable: A node of the provider did not respond in time.
+            Unavailable: This node is stopping, or its disk cannot be accessed.
+            Malformed: A response is invalid.
         """
-        store = self._store(provider)
+        store = self._open_store(provider)
         worked_s = time.thread_time()
-        with self._due(provider, until_ms, store.get) as lines:
+        with self._unindexed_lines(provider, until_ms, store.get) as lines:
             for line in lines:
                 if self._stopping.is_set():
-                    raise Unavailable("the node stops")
+                    raise Unavailable("the node is stopping")
                 receipts = [receipt for _, receipt in line.receipts]
-                shown = self._opened(provider, line.ledger_id, receipts)
-                store.write(extended(store.get, line, shown))
+                openings = self._collect_openings(provider, line.ledger_id, receipts)
+                store.write(extended(store.get, line, openings))
                 now_s = time.thread_time()
-                self._stopping.wait(REST * (now_s - worked_s))
+                self._stopping.wait(THROTTLE_FACTOR * (now_s - worked_s))
                 worked_s = now_s
         with contextlib.closing(self._node.store.snapshot()) as ledger:
             added = completed(ledger.get, StateView(ledger), store.get, provider)
@@ -380,105 +426,115 @@ class UsageIndexer:
         return result(store.get)
 
     def has_uses(self, provider: str, until_ms: int) -> bool:
-        """Return True if a provider's index would not be empty. Blocks."""
-        with self._due(provider, until_ms, lambda _: None) as lines:
+        """Return True if a provider's index would not be empty. Blocking."""
+        with self._unindexed_lines(provider, until_ms, lambda _: None) as lines:
             return any(True for _ in lines)
 
     @contextlib.contextmanager
-    def _due(self, provider: str, until_ms: int, store: Get) -> Iterator[Iterator[Due]]:
-        """Find what an index lacks."""
+    def _unindexed_lines(self, provider: str, until_ms: int, store: Get) -> Iterator[Iterator[Due]]:
+        """Provide the receipt lines that are not yet in an index, from a ledger snapshot."""
         with contextlib.closing(self._node.store.snapshot()) as ledger:
             view = StateView(ledger)
             yield due(ledger.get, view, store, provider=provider, until_ms=until_ms)
 
-    def _opened(
+    def _collect_openings(
         self, provider: str, ledger_id: bytes, receipts: Sequence[Receipt]
     ) -> list[OpenedTags | None]:
-        """Return what opens receipts of a provider, from this node or those of the provider.
+        """Return the tag openings of a provider's receipts, from the local vault or from its nodes.
 
-        Two of its nodes may know other exchanges by one id, because consumers choose the ids. So
-        only what fits the receipt counts.
+        Consumers choose exchange ids, so two nodes may have different exchanges under one id. Only
+        openings that match the receipt are accepted.
         """
-        found: list[OpenedTags | None] = [None] * len(receipts)
+        openings: list[OpenedTags | None] = [None] * len(receipts)
 
-        def take(places: Sequence[int], shown: Iterable[OpenedTags | None]) -> None:
-            for place, each in zip(places, shown, strict=False):
-                if opened_tags(ledger_id, receipts[place], each) is not None:
-                    found[place] = each
+        def accept_matching(
+            positions: Sequence[int], candidates: Iterable[OpenedTags | None]
+        ) -> None:
+            for position, opening in zip(positions, candidates, strict=False):
+                if opened_tags(ledger_id, receipts[position], opening) is not None:
+                    openings[position] = opening
 
         if provider == self._author.department:
-            kept = (self._kept(each.exchange_id, None) for each in receipts)
-            take(range(len(receipts)), kept)
+            local = (self._get_local_opening(each.exchange_id, None) for each in receipts)
+            accept_matching(range(len(receipts)), local)
         view = self._node.view()
-        served_by = member(view, serving(view, provider))
-        tagged = [place for place, each in enumerate(receipts) if each.subjects]  # not in bulk
-        for node_id in () if served_by is None else served_by.nodes:
-            left = [place for place in tagged if found[place] is None]
-            while left and node_id != self._node.identity.node_id:
-                ids = [receipts[place].exchange_id for place in left[:OPENED_MAX]]
-                answer = self._ask(node_id, provider, OPENED, b"".join(ids))
-                if answer is None:
+        serving_member = get_member(view, get_serving_department(view, provider))
+        tagged = [position for position, each in enumerate(receipts) if each.subjects]  # skip bulk
+        for node_id in () if serving_member is None else serving_member.nodes:
+            missing = [position for position in tagged if openings[position] is None]
+            while missing and node_id != self._node.identity.node_id:
+                ids = [receipts[position].exchange_id for position in missing[:OPEN_TAGS_IDS_MAX]]
+                response = self._call(node_id, provider, OPEN_TAGS_METHOD, b"".join(ids))
+                if response is None:
                     break
-                shown = _ANSWER.decode(answer)
-                take(left, shown)
-                left = left[max(1, len(shown)) :]
-        return found
+                candidates = _TAGS_RESPONSE.decode(response)
+                accept_matching(missing, candidates)
+                missing = missing[max(1, len(candidates)) :]
+        return openings
 
-    def _opened_here(self, ids: Sequence[bytes], until_ms: int | None) -> bytes:
-        """Return what opens the first of some receipts, encoded. Blocks."""
-        answer: list[OpenedTags | None] = []
+    def _encode_local_openings(self, ids: Sequence[bytes], until_ms: int | None) -> bytes:
+        """Return the encoded tag openings for as many of the ids as fit in a response. Blocking."""
+        response: list[OpenedTags | None] = []
         size = 0
-        for each in ids:
-            answer.append(opened := self._kept(each, until_ms))
+        for exchange_id in ids:
+            response.append(opened := self._get_local_opening(exchange_id, until_ms))
             size += 0 if opened is None else HASH_BYTES * len(opened.tags)
-            if size > ANSWER_BYTES:
+            if size > RESPONSE_TARGET_BYTES:
                 break
-        return encode(tuple(answer))
+        return encode(tuple(response))
 
-    def _kept(self, exchange_id: bytes, until_ms: int | None) -> OpenedTags | None:
-        """Return what the vault keeps of an exchange, if this department was its provider.
+    def _get_local_opening(self, exchange_id: bytes, until_ms: int | None) -> OpenedTags | None:
+        """Return an exchange's tag opening from the vault, if this department was its provider.
 
-        until_ms: leave out grants that are deferred then.
+        Args:
+            until_ms: If given, return None for a grant that is still deferred at this time.
         """
         entry = self._vault.get(exchange_id)
         if not isinstance(entry, ProviderEntry):
             return None
-        known = grant(self._node.view(), entry.grant_id)
-        if known is None or (until_ms is not None and not disclosed(known, until_ms)):
+        grant_state = get_grant(self._node.view(), entry.grant_id)
+        if grant_state is None or (
+            until_ms is not None and not is_disclosed(grant_state, until_ms)
+        ):
             return None
         return OpenedTags(entry.subjects_blinding, tuple(sorted(entry.subject_tags)))
 
-    def _prove(self, provider: str, known: IndexState, path: Path) -> None:
-        """Write a proof that a provider's index lacks a use. Blocks.
+    def _write_omission_proof(self, provider: str, state: IndexState, path: Path) -> None:
+        """Write a proof that a provider's index omits an access. Blocking.
 
-        There is none if its nodes do not show what they have instead. Raises as `_extended`, and
-        Malformed, NotCertified, Unprovable.
+        Writes nothing if the provider's nodes do not disclose their version of the index. Raises
+        the same as `_extend_index`, and also `NotCertified` and `Unprovable`.
         """
-        view, own = self._node.view(), self._store(provider).get
-        served_by = member(view, serving(view, provider))
-        for node_id in () if served_by is None else served_by.nodes:
-            theirs = partial(self._ask, node_id, provider, LISTED)
-            found = left_out(own, theirs, known.index.root, seed=time.monotonic_ns())
-            if found is not None:
+        view, get_local = self._node.view(), self._open_store(provider).get
+        serving_member = get_member(view, get_serving_department(view, provider))
+        for node_id in () if serving_member is None else serving_member.nodes:
+            get_remote = partial(self._call, node_id, provider, INDEX_ENTRY_METHOD)
+            omission = left_out(get_local, get_remote, state.index.root, seed=time.monotonic_ns())
+            if omission is not None:
                 break
         else:
             return
         with contextlib.closing(self._node.store.snapshot()) as ledger:
-            ledger_id, receipt = receipt_of(ledger.get, found.use)
-        [opened] = self._opened(provider, ledger_id, [receipt])
+            ledger_id, receipt = receipt_of(ledger.get, omission.use)
+        [opened] = self._collect_openings(provider, ledger_id, [receipt])
         if opened is None:
             return
         certified = CertifiedSnapshot(self._node)
         with certified as reader:
             prover = prover_of(self._node, reader, certified.certificate)
-            proof = prover.left_out(provider, known.index.until_ms, found, opened)
+            proof = prover.omission(provider, state.index.until_ms, omission, opened)
         write_whole(path, proof, mode=0o600)
 
-    def _ask(self, node_id: bytes, provider: str, name: str, body: bytes) -> bytes | None:
-        """Call a method of a provider's node from a thread.
+    def _call(self, node_id: bytes, provider: str, name: str, body: bytes) -> bytes | None:
+        """Call an RPC of a provider's node from the indexing thread.
 
-        Returns None for an empty answer, and if a host's node does not serve this guest. Raises
-        RpcError, PeerUnavailable, and Malformed if the answer is too long.
+        Returns:
+            The response, or None if it is empty or the node does not host this department.
+
+        Raises:
+            RpcError: The node returned an error.
+            PeerUnavailable: The node did not respond in time.
+            Malformed: The response is too long.
         """
         method = method_at(self._node.view(), node_id, name, provider)
 
@@ -486,50 +542,53 @@ class UsageIndexer:
             network = self._node.network
             assert network is not None
             try:
-                async with asyncio.timeout_at(self._ends_s.get(provider)):
-                    chunks = network.call(node_id, method, body, timeout_s=ASK_S)
-                    return await whole(chunks, ANSWER_BYTES_MAX) or None
+                async with asyncio.timeout_at(self._deadlines_s.get(provider)):
+                    chunks = network.call(node_id, method, body, timeout_s=RPC_TIMEOUT_S)
+                    return await whole(chunks, RESPONSE_BYTES_MAX) or None
             except RpcError as error:
                 if method != name and error.code == "unknown-method":
                     return None
-                if (
-                    error.code == "malformed-answer"
-                ):  # the provider's other nodes may have a better one
-                    raise Malformed("answer", error.detail) from None
+                if error.code == "malformed-response":  # another node may return a valid one
+                    raise Malformed("response", error.detail) from None
                 raise
             except TimeoutError:
-                raise PeerUnavailable(f"{provider} answers slowly; the next look goes on") from None
+                raise PeerUnavailable(f"{provider} is slow; continuing at the next poll") from None
 
-        assert self._loop is not None, "a look has begun"
+        assert self._loop is not None, "`poll` has set the loop"
         if self._stopping.is_set():
-            raise Unavailable("the node stops")
-        self._question = asyncio.run_coroutine_threadsafe(call(), self._loop)
-        return self._question.result()
+            raise Unavailable("the node is stopping")
+        self._pending_call = asyncio.run_coroutine_threadsafe(call(), self._loop)
+        return self._pending_call.result()
 
-    async def _record(self, kind: str, body: Format) -> None:
-        """Put a record on the ledger. Another node of the department may have been first.
+    async def _submit(self, kind: str, body: Format) -> None:
+        """Submit a record, unless another node of the department was first.
 
-        Raises Unavailable if the ledger does not take it.
+        Raises:
+            Unavailable: The ledger did not accept the record.
         """
         record = self._author.build(UnsignedRecord(kind, body, "node")).to_bytes()
         outcome = await self._node.submit(record, wait="certified", timeout_s=TIMEOUT_S)
-        is_second = isinstance(outcome, ports.Rejected) and outcome.code in OVERTAKEN
-        if not isinstance(outcome, ports.Accepted) and not is_second:
-            raise Unavailable(f"{kind} is not recorded: {outcome}")
+        is_duplicate = isinstance(outcome, ports.Rejected) and outcome.code in DUPLICATE_REJECTIONS
+        if not isinstance(outcome, ports.Accepted) and not is_duplicate:
+            raise Unavailable(f"{kind} was not recorded: {outcome}")
 
-    def _store(self, provider: str) -> SideStore:
-        """Return the store of a provider's index, and make it if there is none."""
-        with self._opening:  # another node may ask for the own index while it is made
+    def _open_store(self, provider: str) -> SideStore:
+        """Open or create the store of a provider's index."""
+        with self._stores_lock:  # RPC handlers may open it concurrently
             store = self._stores.get(provider)
             if store is None:
-                private_folder(self._folder)
-                path = self._folder / provider
-                store = SideStore(path, if_damaged=IF_DAMAGED, alarms=self._node.alarms)
+                private_folder(self._directory)
+                path = self._directory / provider
+                store = SideStore(path, if_damaged=CORRUPTION_REMEDY, alarms=self._node.alarms)
                 self._stores[provider] = store
             return store
 
 
 def _providers(view: View) -> Sequence[str]:
-    """Return the departments whose indexes are counted: those in force, and suspended ones."""
-    with_nodes = {known.department for each in nodes(view) if (known := node(view, each))}
-    return sorted(with_nodes.union(departments_in_force(view)))
+    """Return the departments whose indexes are recounted: active and suspended ones."""
+    with_nodes = {
+        node_state.department
+        for node_id in get_active_nodes(view)
+        if (node_state := get_node(view, node_id))
+    }
+    return sorted(with_nodes.union(get_active_departments(view)))

@@ -1,4 +1,5 @@
-"""The deterministic part of a node. `ports` lists its inputs and its effects.
+"""The deterministic core of a node: a replicated state machine over Raft.
 
-It does no input or output, reads no clock, and imports nothing of the rest of `node`.
+Start with `replica`, which defines the main loop, and `ports`, which lists its inputs and effects.
+This package performs no I/O, reads no clock and imports nothing from the rest of `node`.
 """

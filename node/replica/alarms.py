@@ -1,97 +1,100 @@
-"""Alarms for a node's operator, each with its meaning and remedy."""
+"""The alarms that a node raises for its operator, each with its meaning and remedy."""
 
 from contracts.refusals import Explanation
 
-_SHOW = "Copy the store of this node; show both signatures to the consortium."
-_REPLACE = "Make a new node with `concordat-node replace-identity`."
+_SHOW_EVIDENCE = "Copy this node's store and show both signatures to the consortium."
+_REPLACE_IDENTITY = "Create a new node identity with `concordat-node replace-identity`."
 
 ALARMS: dict[str, Explanation] = {
     "ProposedTwice": Explanation(
-        "A leader signed two logs in one term: two entries for one index, or an entry that does "
-        "not build on its own entry before it.",
-        _SHOW,
+        "A leader equivocated within one term: it signed two entries for one index, or an entry "
+        "that does not extend its own previous entry.",
+        _SHOW_EVIDENCE,
     ),
     "CommittedReplaced": Explanation(
-        "A leader's log lacks an entry that is committed here. A voter lied, and perhaps not this "
-        "leader. The node keeps its entry.",
-        "Copy the store of this node; compare its ledger with those of the other voters.",
+        "A leader's log is missing an entry that this node has committed. Some voter is "
+        "Byzantine, not necessarily the leader. The node keeps its entry.",
+        "Copy this node's store and compare its ledger with those of the other voters.",
     ),
     "SignedTwice": Explanation(
-        "A node signed two different checkpoints of one height. This proves that it lied.", _SHOW
+        "A node signed two different checkpoints at the same height. This proves that it "
+        "misbehaved.",
+        _SHOW_EVIDENCE,
     ),
     "SignedOther": Explanation(
-        "A node signed another checkpoint than this node executed at the same height.",
-        "Copy the store of this node; compare both ledgers with `concordat audit verify`.",
+        "A node signed a checkpoint that differs from what this node executed at that height.",
+        "Copy this node's store and compare both ledgers with `concordat audit verify`.",
     ),
     "CertifiedOther": Explanation(
-        "A good certificate contradicts this node's ledger: there are two ledgers.",
-        "Copy the store of this node; the alarm `contradicted` follows.",
+        "A valid certificate contradicts this node's ledger: the ledger has forked.",
+        "Copy this node's store. The alarm `contradicted` follows.",
     ),
     "contradicted": Explanation(
-        "This node stopped serving because a good certificate contradicts its ledger.",
-        f"Keep its store as evidence. {_REPLACE}",
+        "This node stopped serving because a valid certificate contradicts its ledger.",
+        f"Keep its store as evidence. {_REPLACE_IDENTITY}",
     ),
-    "behind": Explanation(
-        "The store is older than what this node has promised: a backup was restored.", _REPLACE
+    "rolled-back": Explanation(
+        "The store is older than this node's own votes or signatures: a backup was restored.",
+        _REPLACE_IDENTITY,
     ),
     "outdated": Explanation(
-        "Rules are in force that this version does not know. The node has stopped before the first "
-        "block that needs them.",
-        "Install a newer version of Concordat, and start the node again.",
+        "The ledger uses a rules version that this software does not support. The node has "
+        "stopped before the first block that needs it.",
+        "Install a newer version of Concordat and restart the node.",
     ),
-    "continued": Explanation(
-        "More than half of the departments continue this ledger in another one, because its voters "
-        "were lost. This node takes no part in the old one any more.",
-        "Stop the node, and run `concordat-node continue continuation.json`, which goes on in the "
-        "new ledger. The file is beside `node.toml`.",
+    "superseded": Explanation(
+        "More than half of the departments have moved to a successor ledger, because this "
+        "ledger's voters were lost. This node no longer participates in the old ledger.",
+        "Stop the node and run `concordat-node recover-ledger successor.json` to move to the "
+        "successor ledger. The file is next to `node.toml`.",
     ),
     "retired": Explanation(
-        "The consortium retired this node, and the block that did it is certified.",
-        "Its keys are gone: stop it for good, with `systemctl disable --now concordat`.",
+        "The consortium retired this node, and the block that retired it is certified.",
+        "Its keys are gone. Stop it permanently with `systemctl disable --now concordat`.",
     ),
     "disk-unavailable": Explanation(
-        "The node cannot write to a store beside the ledger. It refuses exchanges that need it; "
-        "nothing is damaged, and the next write tries again.",
-        "Make room on the disk that the alarm names. The node need not be started again.",
+        "The node cannot write to one of its auxiliary stores and refuses exchanges that need "
+        "it. Nothing is damaged, and the next write is attempted as usual.",
+        "Free space on the disk specified in the alarm. No restart is needed.",
     ),
     "peer-unreachable": Explanation(
-        "A node has not been reached for 10 s or more.", "Do what the alarm says."
+        "A peer has been unreachable for 10 s or more.", "Follow the instructions in the alarm."
     ),
-    "clock-apart": Explanation(
-        "The clock of another node is more than `rpc.clock_tolerance_ms` from this node's.",
-        "Set the clock of the node that the alarm names.",
+    "clock-skew": Explanation(
+        "A peer's clock differs from this node's by more than `rpc.clock_tolerance_ms`.",
+        "Correct the clock of the node specified in the alarm.",
     ),
     "clock-wrong": Explanation(
-        "This node's clock is more than `rpc.clock_tolerance_ms` from those of most nodes. Its "
-        "records may be refused as `not-yet-valid`.",
-        "Set this machine's clock.",
+        "This node's clock differs from those of most nodes by more than "
+        "`rpc.clock_tolerance_ms`. Its records may be refused as `not-yet-valid`.",
+        "Correct this machine's clock.",
     ),
     "ledger-ahead": Explanation(
-        "The newest block is from the future, because most clocks were wrong. The ledger goes on; "
-        "its time stands still until the clocks have caught up.",
-        "Nothing, if this node's clock is right.",
+        "The latest block has a timestamp in the future, because most clocks were wrong. The "
+        "ledger keeps running, but ledger time does not advance until the clocks have caught up.",
+        "No action is needed if this node's clock is correct.",
     ),
-    "source-unfit": Explanation(
-        "A source cannot serve its dataset: it does not open, or its rows do not fit the published "
-        "fields. The node goes on, and looks again from time to time.",
-        "Correct what the alarm names, then `systemctl reload`.",
+    "source-incompatible": Explanation(
+        "A source cannot serve its dataset: it cannot be opened, or its rows do not match the "
+        "published fields. The node keeps running and rechecks the source periodically.",
+        "Fix the problem described in the alarm, then run `systemctl reload`.",
     ),
-    "uses-left-out": Explanation(
-        "This node has counted another department's index of uses again, with another result. The "
-        "ledger shows both.",
-        "Ask that department. If the alarm names a proof, send it to the others: `concordat audit "
-        "check` checks it.",
+    "usage-index-mismatch": Explanation(
+        "This node recounted another department's usage index and got a different result. Both "
+        "results are on the ledger.",
+        "Contact that department. If the alarm refers to a proof, send it to the other members, "
+        "who can verify it with `concordat audit check`.",
     ),
-    "mail-unsent": Explanation(
-        "The mail server takes no mails from this node. They wait, and the node tries again, at "
-        "least once an hour.",
-        "`concordat-node doctor` tries the server and every address. Correct `[mail]`, then start "
-        "the node again.",
+    "email-failed": Explanation(
+        "The mail server does not accept email from this node. Messages stay queued, and the "
+        "node retries at least once an hour.",
+        "Run `concordat-node doctor` to test the server and every address. Correct `[mail]`, "
+        "then restart the node.",
     ),
-    "not-reloaded": Explanation(
-        "A changed configuration, token file or certificate cannot be used. The node goes on with "
-        "the one that it loaded before.",
-        "Correct the file that the alarm names, then `systemctl reload`.",
+    "reload-failed": Explanation(
+        "A changed configuration, token file or certificate is invalid. The node keeps using the "
+        "version that it loaded before.",
+        "Correct the file specified in the alarm, then run `systemctl reload`.",
     ),
 }
-"""Alarms by code. A capitalised code names the kind of evidence that the node keeps."""
+"""Alarms by code. A capitalised code is the type of evidence that the node has stored."""

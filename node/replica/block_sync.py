@@ -1,16 +1,17 @@
-"""Catching up by certified blocks, the counterpart of Raft's InstallSnapshot (Raft §7, R41).
+"""Block sync: catching up from certified blocks, in place of Raft's InstallSnapshot (§7, R41).
 
-    offer ── ask ──> blocks and certificate ── check ──> waiting ── signatures ──> execute, install
+    request ──> blocks and certificate ── verify ──> pending ── signatures ──> execute, install
 
-1. A node executes only blocks that a certificate proves. The blocks link to this ledger's end. A
-   consistency path leads from the tree at their own end into the certificate's root.
-2. The voters at the place where the blocks begin judge the certificate. So no block before its own
-   may change voters. If its own block does, the set after it has to have signed too.
-3. Every block is executed like any other, with the records' signatures, and must come out as it
-   came in. The same batch installs it in the core. So every crash leaves a ledger and a log that
-   fit (R40).
+1. A node executes only blocks that a certificate proves. The blocks extend the local chain, and a
+   consistency proof links the tree after the last block to the certificate's root.
+2. The certificate is validated against the voters in force at the first block, so no block before
+   the certified one may change the voters. If the certified block changes them, the new voters must
+   have signed too.
+3. Every block is executed normally, including signature verification of its records, and must
+   reproduce the received header. The same batch installs it in Raft, so ledger and log are
+   consistent after any crash (R40).
 
-Nobody is trusted, so anybody may be asked: the leader first, then every other member in turn.
+No peer is trusted, so any peer may be queried: the leader first, then the others round-robin.
 """
 
 from collections import deque
@@ -23,15 +24,15 @@ from ledger.blocks import BlockHeader, VoterSets, block_hash, parse_block_header
 from ledger.checkpoints import (
     Certificate,
     Checkpoint,
-    check_form,
-    contradict,
+    are_conflicting,
+    check_signers,
     cosignature_message,
     parse_certificate,
     required_sets,
 )
 from ledger.errors import CertificateRefused, Malformed, ProofMismatch
 from ledger.proofs import check_consistency
-from ledger.quotas import Recent
+from ledger.quotas import GenerationalCache
 from ledger.records import parse_record, record_bytes
 from ledger.tree import (
     TILE_ROOTS_MAX,
@@ -48,37 +49,37 @@ from node.replica.effect_queue import DurableProgress
 from node.replica.messages import BlocksRequest, CertifiedBlocks, ServedBlock
 from node.replica.ports import SignatureChecker, StoreReader
 
-# This node serves certified blocks to peers that are behind the Raft log: the snapshots of Raft §7.
+# Server side: serves certified blocks to peers that are behind the start of the Raft log.
 #
-# A certificate covers every block before its own, but the voters in force before its own block
-# judge it. So an answer ends at the next change of voters, under the certificate of that very
-# block, or else it comes under a later certificate. A peer that knows the voters at its own end can
-# check all of it.
+# A certificate covers all earlier blocks, but is validated against the voters in force just before
+# its own block. A response therefore either ends at the next voter change and carries that block's
+# certificate, or carries a later certificate. Either way, a peer that knows the voters at its own
+# tip can verify the whole response.
 
 BLOCKS_BYTES_MAX = 1024 * 1024
-"""Approximate limit of the bytes of records in one answer. A single larger block still goes."""
+"""Approximate limit on record bytes in one response. A single larger block is still sent."""
 
 BLOCKS_MAX = 128
-"""Limit of the blocks in one answer, however small they are."""
+"""Maximum number of blocks in one response, however small they are."""
 
 RECORDS_MAX = 500
-"""Limit of the records in one answer, however small they are. A single larger block still goes.
+"""Maximum number of records in one response. A single larger block is still sent.
 
-Reading so many, and as many blocks as allowed, takes the event loop some four milliseconds.
+Reading this many records and BLOCKS_MAX blocks occupies the event loop for about 4 ms.
 """
 
 CERTIFICATES_READ_MAX = 64
-"""Limit of the certificates read for one answer. A store keeps one of each day."""
+"""Maximum number of certificates read for one response. A store retains one per day."""
 
-ANSWERS_PER_TICK_MAX = 2
-"""Limit of the answers to one peer in a tick. Nobody can execute as many in that time."""
+RESPONSES_PER_TICK_MAX = 2
+"""Rate limit on responses per peer and tick. No peer can execute blocks that fast."""
 
 
 class BlockServer:
-    """The answers to peers that ask for blocks, from durable data.
+    """Responds to peers' block requests, using durable data only.
 
-    It keeps one certificate's tree for the next question. Invariant: `_late` has at most one
-    question of each peer that had its answers in this tick.
+    The Merkle tree of the last certificate is cached for the next request. `_deferred` holds at
+    most one request per peer that has reached its rate limit in this tick.
     """
 
     def __init__(
@@ -87,70 +88,70 @@ class BlockServer:
         self._store = store
         self._chain = chain
         self._send = send
-        self._answers: dict[NodeId, int] = {}
-        self._late: dict[NodeId, BlocksRequest] = {}
+        self._response_counts: dict[NodeId, int] = {}
+        self._deferred: dict[NodeId, BlocksRequest] = {}
         self._target: Certificate | None = None
         self._target_from = 0
         self._nodes: NodeReader | None = None
-        self._roots: TileRoots = Recent(TILE_ROOTS_MAX)
+        self._roots: TileRoots = GenerationalCache(TILE_ROOTS_MAX)
 
     @property
     def is_idle(self) -> bool:
-        """True if nobody has asked since the last tick."""
-        return not self._answers and not self._late
+        """True if no request has arrived since the last tick."""
+        return not self._response_counts and not self._deferred
 
     def tick(self, durable: DurableProgress) -> None:
-        """Count a tick. Answer the questions that were too many for the last one."""
-        self._answers.clear()
-        late, self._late = self._late, {}
-        for peer, wanted in late.items():
-            self.serve(peer, wanted, durable)
+        """Reset the rate limit and serve the requests that were deferred in the last tick."""
+        self._response_counts.clear()
+        deferred, self._deferred = self._deferred, {}
+        for peer, request in deferred.items():
+            self.serve(peer, request, durable)
 
-    def serve(self, peer: NodeId, wanted: BlocksRequest, durable: DurableProgress) -> None:
-        """Send a peer the next blocks; in the next tick if it asks too often."""
-        if self._answers.get(peer, 0) >= ANSWERS_PER_TICK_MAX:
-            self._late[peer] = wanted
-        elif answer := self.answer(peer, wanted, durable):
-            self._send(peer, answer)
+    def serve(self, peer: NodeId, request: BlocksRequest, durable: DurableProgress) -> None:
+        """Send a peer the next blocks, or defer to the next tick if it is rate limited."""
+        if self._response_counts.get(peer, 0) >= RESPONSES_PER_TICK_MAX:
+            self._deferred[peer] = request
+        elif response := self.respond(peer, request, durable):
+            self._send(peer, response)
 
-    def answer(
-        self, peer: NodeId, wanted: BlocksRequest, durable: DurableProgress
+    def respond(
+        self, peer: NodeId, request: BlocksRequest, durable: DurableProgress
     ) -> CertifiedBlocks | None:
-        """Return the next blocks for a peer. None: it is ahead of this node, or asks too often.
+        """Return the next blocks for a peer, up to the store's `durable` progress.
 
-        A node that lacks older blocks serves none.
-
-        durable: the store's progress.
+        Returns:
+            None if the peer is ahead of this node or rate limited, or if this node has not finished
+            its backfill.
         """
-        count = self._answers.get(peer, 0)
-        is_behind = wanted.height > durable.height or self._chain.begins
-        if is_behind or count >= ANSWERS_PER_TICK_MAX:
+        count = self._response_counts.get(peer, 0)
+        is_behind = request.height > durable.height or self._chain.snapshot_height
+        if is_behind or count >= RESPONSES_PER_TICK_MAX:
             return None
-        self._answers[peer] = count + 1
-        target = self._certificate_after(wanted.height, durable.certificate)
-        if target is None or wanted.tree_size > target.tree_size:
-            return CertifiedBlocks(wanted.height, (), b"", (), ())
-        blocks = tuple(self._blocks(wanted.height + 1, target.height))
-        end = self._tree_size_at(Height(wanted.height + len(blocks)))
+        self._response_counts[peer] = count + 1
+        target = self._certificate_after(request.height, durable.certificate)
+        if target is None or request.tree_size > target.tree_size:
+            return CertifiedBlocks(request.height, (), b"", (), ())
+        blocks = tuple(self._read_blocks(request.height + 1, target.height))
+        end = self._tree_size_at(Height(request.height + len(blocks)))
         return CertifiedBlocks(
-            wanted.height,
+            request.height,
             blocks,
             target.to_bytes(),
-            self._path(end, target),
-            self._path(wanted.tree_size, target) if wanted.tree_size else (),
+            self._consistency_proof(end, target),
+            self._consistency_proof(request.tree_size, target) if request.tree_size else (),
         )
 
-    def _certificate_after(self, height: int, newest: Certificate | None) -> Certificate | None:
-        """Return the certificate of the first change of voters above `height`, or a later one.
+    def _certificate_after(self, height: int, latest: Certificate | None) -> Certificate | None:
+        """Return the certificate of the first voter change above `height`, or a later certificate.
 
-        Returns None if there is none. The last choice stays for every height up to its own, so its
-        tree is read once.
+        Returns None if there is none. The choice is reused for every height below its own, so that
+        its tree is read only once.
         """
         if self._target is not None and self._target_from <= height < self._target.height:
             return self._target
         start = store_keys.certificate_key(Height(height + 1))
         end = bytes([store_keys.CERTIFICATE[0] + 1])
-        chosen = newest
+        chosen = latest
         for count, (_, value) in enumerate(self._store.scan(start, end), start=1):
             certificate = parse_certificate(value)
             changes_voters = self._chain.changes_voters(Height(certificate.height))
@@ -168,7 +169,7 @@ class BlockServer:
         )
         return chosen
 
-    def _blocks(self, first: int, last: int) -> Iterator[ServedBlock]:
+    def _read_blocks(self, first: int, last: int) -> Iterator[ServedBlock]:
         count = size = 0
         for height in range(first, min(last, first + BLOCKS_MAX - 1) + 1):
             header = self._chain.header(Height(height))
@@ -176,22 +177,24 @@ class BlockServer:
             if height > first and count > RECORDS_MAX:
                 return
             records = tuple(
-                record_bytes(self._chain.leaf(LeafIndex(at)), self._attached(at))
-                for at in range(header.tree_size, header.tree_size + header.record_count)
+                record_bytes(
+                    self._chain.leaf(LeafIndex(leaf_index)), self._read_attachment(leaf_index)
+                )
+                for leaf_index in range(header.tree_size, header.tree_size + header.record_count)
             )
             size += sum(map(len, records)) + 512
             if height > first and size > BLOCKS_BYTES_MAX:
                 return
             yield ServedBlock(records, header.to_bytes())
 
-    def _attached(self, leaf_index: int) -> bytes | None:
+    def _read_attachment(self, leaf_index: int) -> bytes | None:
         return self._store.get(store_keys.attached_key(LeafIndex(leaf_index)))
 
     def _tree_size_at(self, height: Height) -> int:
         header = self._chain.header(height)
         return header.tree_size + header.record_count + 1
 
-    def _path(self, size: int, target: Certificate) -> tuple[bytes, ...]:
+    def _consistency_proof(self, size: int, target: Certificate) -> tuple[bytes, ...]:
         assert self._nodes is not None
         return consistency_proof(
             self._nodes, old_size=TreeSize(size), new_size=TreeSize(target.tree_size)
@@ -199,28 +202,29 @@ class BlockServer:
 
 
 LEADERLESS_TICKS = 50
-"""Ticks without a leader after which this node asks for blocks that it may lack."""
+"""Ticks without a leader after which this node requests blocks that it may be missing."""
 
-ASK_AGAIN_TICKS = 20
-"""Ticks without an answer after which this node asks another member."""
+REQUEST_TIMEOUT_TICKS = 20
+"""Ticks without a response after which this node queries another member."""
 
-PROMPT_TICKS = 2
-"""Ticks within which an answer is prompt.
+FAST_RESPONSE_TICKS = 2
+"""Ticks within which a response counts as fast.
 
-A member that takes longer, or sends a single block, is not asked next: it could keep this node
-behind for as long as it likes.
+After a slower response, or one with a single block, the next request goes to another member.
+Otherwise one member could keep this node behind indefinitely.
 """
 
-WAITING_BYTES_MAX = 2 * 1024 * 1024
-"""Bytes of checked blocks waiting for execution beyond which this node asks for no more."""
+PENDING_BYTES_MAX = 2 * 1024 * 1024
+"""Backpressure: no more blocks are requested while this many bytes await execution."""
 
 
 @dataclass(frozen=True, slots=True)
-class ProvedBlock:
+class VerifiedBlock:
     """A block that a certificate proves.
 
-    certificate: set if it is of this very block. candidates: the parsed records with their leaves'
-    hashes.
+    Attributes:
+        candidates: The parsed records with their leaf hashes.
+        certificate: The certificate, if it is for exactly this block.
     """
 
     header: BlockHeader
@@ -231,17 +235,17 @@ class ProvedBlock:
 
 
 @dataclass(frozen=True, slots=True)
-class Contradicted:
-    """A valid certificate that no ledger can have together with this node's (`evidence`)."""
+class CertificateConflict:
+    """A valid certificate that is inconsistent with this node's ledger (see `evidence`)."""
 
     certificate: Certificate
-    ours: Checkpoint
+    local_checkpoint: Checkpoint
     path: tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class _End:
-    """The end of what is proved so far, from which the next blocks are judged."""
+class _VerifiedTip:
+    """The last verified block, against which the following blocks are verified."""
 
     height: int
     block_hash: bytes
@@ -250,28 +254,32 @@ class _End:
 
 
 class BlockSync:
-    """One node's way to the end of the ledger while the core reports that it is behind the log.
+    """Fetches certified blocks while Raft reports that this node is behind the leader's log.
 
-    wanted: the height to reach, 0 while nothing is wanted. waiting: proved blocks to execute in
-    order; the first follows the chain's tip. unusable: why this node could not use the blocks that
-    it got last; "" if it could, or needs none. Invariant: `_end` is None or above the chain's tip.
+    Invariant: `_verified_tip` is None or above the chain's tip.
+
+    Attributes:
+        target_height: The height to reach, or 0 if no sync is needed.
+        pending: Verified blocks to execute, in order. The first one follows the chain's tip.
+        last_error: Why the last blocks received were unusable. Empty if they were usable or none
+            are needed.
     """
 
     __slots__ = (
-        "_asked",
         "_chain",
-        "_check",
-        "_checked",
-        "_end",
+        "_last_verified_certificate",
         "_leaderless_ticks",
         "_ledger_id",
         "_node_id",
-        "_since_asked",
-        "_turn",
-        "_waiting_bytes",
-        "unusable",
-        "waiting",
-        "wanted",
+        "_peer_index",
+        "_pending_bytes",
+        "_queried_peer",
+        "_ticks_since_request",
+        "_verified_tip",
+        "_verify_signature",
+        "last_error",
+        "pending",
+        "target_height",
     )
 
     def __init__(
@@ -279,97 +287,103 @@ class BlockSync:
         ledger_id: bytes,
         node_id: NodeId,
         chain: Chain,
-        check: SignatureChecker,
+        verify_signature: SignatureChecker,
     ) -> None:
         self._ledger_id = ledger_id
-        self._check = check
-        self._checked = b""
+        self._verify_signature = verify_signature
+        self._last_verified_certificate = b""
         self._node_id = node_id
         self._chain = chain
-        self.wanted = 0
-        self.unusable = ""
-        self.waiting: deque[ProvedBlock] = deque()
-        self._waiting_bytes = 0
-        self._asked: NodeId | None = None
-        self._since_asked = 0
+        self.target_height = 0
+        self.last_error = ""
+        self.pending: deque[VerifiedBlock] = deque()
+        self._pending_bytes = 0
+        self._queried_peer: NodeId | None = None
+        self._ticks_since_request = 0
         self._leaderless_ticks = 0
-        self._turn = 0
-        self._end: _End | None = None
+        self._peer_index = 0
+        self._verified_tip: _VerifiedTip | None = None
 
     @property
     def is_idle(self) -> bool:
-        """True if no blocks are wanted and none wait."""
-        return not self.waiting and not self.wanted
+        """True if there is no target height and no block is pending."""
+        return not self.pending and not self.target_height
 
     @property
     def is_leaderless(self) -> bool:
-        """True if no leader was known for LEADERLESS_TICKS.
+        """True if no leader has been known for LEADERLESS_TICKS.
 
-        All members that this node knows may have been replaced meanwhile. Then it asks strangers.
+        All members known to this node may have been replaced by then, so it also queries nodes that
+        it does not know as members.
         """
         return self._leaderless_ticks >= LEADERLESS_TICKS
 
-    def want(self, height: int) -> None:
-        """Ask for blocks until the core has the state at `height` or later."""
-        self.wanted = max(self.wanted, height)
+    def sync_to(self, height: int) -> None:
+        """Request blocks until the chain has reached at least `height`."""
+        self.target_height = max(self.target_height, height)
 
-    def leader_changed(self) -> None:
-        """Forget the wanted height. The new leader reports it anew; the old one may have lied."""
-        self.wanted = 0
+    def on_leader_changed(self) -> None:
+        """Clear the target height, which the old leader may have faked. The new one resends it."""
+        self.target_height = 0
 
-    def executed(self) -> None:
-        """Drop waiting blocks that the chain has executed by now, from here or from the log."""
+    def drop_executed(self) -> None:
+        """Drop pending blocks that have been executed, whether by block sync or from the log."""
         height = self._chain.tip.height
-        while self.waiting and self.waiting[0].header.height <= height:
-            self._waiting_bytes -= sum(map(len, self.waiting.popleft().records))
-        if not self.waiting:
-            self._waiting_bytes = 0
-            if self._end is not None and self._end.height <= height:
-                self._end = None
-        if self.wanted <= height:
-            self.wanted = 0
-            self.unusable = ""
+        while self.pending and self.pending[0].header.height <= height:
+            self._pending_bytes -= sum(map(len, self.pending.popleft().records))
+        if not self.pending:
+            self._pending_bytes = 0
+            if self._verified_tip is not None and self._verified_tip.height <= height:
+                self._verified_tip = None
+        if self.target_height <= height:
+            self.target_height = 0
+            self.last_error = ""
 
-    def start_over(self) -> None:
-        """Drop all waiting blocks, because they do not follow the chain's tip."""
-        self.waiting.clear()
-        self._waiting_bytes = 0
-        self._asked = None
-        self._end = None
+    def reset(self) -> None:
+        """Drop all pending blocks, because they do not follow the chain's tip."""
+        self.pending.clear()
+        self._pending_bytes = 0
+        self._queried_peer = None
+        self._verified_tip = None
 
-    def accepts(self, candidates: Sequence[Candidate]) -> bool:
-        """Return True unless an attachment of the first waiting block is not the announced one.
+    def validate_attachments(self, candidates: Sequence[Candidate]) -> bool:
+        """Return True if the attachments of the first pending block match their records.
 
-        Then drop all waiting blocks, and ask the next member. The block would differ here.
+        On a mismatch the block would execute differently here, so all pending blocks are dropped
+        and the next member is queried.
         """
-        if all(each.attached_fits is not False for each in candidates):
+        if all(candidate.attachment_valid is not False for candidate in candidates):
             return True
-        self.start_over()
-        self._turn += 1
+        self.reset()
+        self._peer_index += 1
         return False
 
     def tick(self, *, leaderless: bool) -> None:
-        """Count a tick. leaderless: no leader is known.
+        """Advance one tick. `leaderless` is True if no leader is known.
 
-        Only the leader reports how long the log is. But this node may not know the leader yet: a
-        newcomer knows only the nodes in genesis. So without a leader it also asks on its own.
+        Only the leader reports the length of the log, but a new node knows only the genesis nodes
+        and may not know the leader. Without a leader, the node therefore polls for blocks.
         """
         self._leaderless_ticks = self._leaderless_ticks + 1 if leaderless else 0
         if leaderless and self._leaderless_ticks % LEADERLESS_TICKS == 0:
-            self.want(self._chain.tip.height + 1)
-        self._since_asked += 1
-        if self._asked is not None and self._since_asked >= ASK_AGAIN_TICKS:
-            self._asked = None
-            self._turn += 1
+            self.sync_to(self._chain.tip.height + 1)
+        self._ticks_since_request += 1
+        if self._queried_peer is not None and self._ticks_since_request >= REQUEST_TIMEOUT_TICKS:
+            self._queried_peer = None
+            self._peer_index += 1
 
-    def ask(
+    def next_request(
         self, members: Sequence[NodeId], leader: NodeId | None
     ) -> tuple[NodeId, BlocksRequest] | None:
-        """Return the next member to ask and the question, or None if nothing is to be asked now."""
-        if not self.wanted or self._asked is not None or self._waiting_bytes >= WAITING_BYTES_MAX:
+        """Return the next member to query and the request, or None if no request is due."""
+        if (
+            not self.target_height
+            or self._queried_peer is not None
+            or self._pending_bytes >= PENDING_BYTES_MAX
+        ):
             return None
-        end = self._proved_end()
-        if self.wanted <= end.height:
+        end = self._get_verified_tip()
+        if self.target_height <= end.height:
             return None
         others = [node for node in members if node != self._node_id]
         if leader in others:
@@ -377,116 +391,129 @@ class BlockSync:
             others.insert(0, leader)
         if not others:
             return None
-        self._asked = others[self._turn % len(others)]
-        self._since_asked = 0
-        return self._asked, BlocksRequest(end.height, end.tree.size)
+        self._queried_peer = others[self._peer_index % len(others)]
+        self._ticks_since_request = 0
+        return self._queried_peer, BlocksRequest(end.height, end.tree.size)
 
     def receive(
         self, sender: NodeId, message: CertifiedBlocks
-    ) -> tuple[ProvedBlock, ...] | Contradicted:
-        """Take a member's answer. Returns the proved blocks, which now wait, or a contradiction.
+    ) -> tuple[VerifiedBlock, ...] | CertificateConflict:
+        """Handle a member's response, and return the newly pending blocks or a conflict.
 
-        Returns no blocks if the member was not asked or proves nothing. After ASK_AGAIN_TICKS the
-        next member is asked then.
+        Returns no blocks if the response is unsolicited or proves nothing. The next member is then
+        queried after REQUEST_TIMEOUT_TICKS.
         """
-        if sender != self._asked or message.height != self._proved_end().height:
+        if sender != self._queried_peer or message.height != self._get_verified_tip().height:
             return ()
-        found = self.take(message)
-        if found and not isinstance(found, Contradicted):
-            self._asked = None
-            if len(found) == 1 or self._since_asked > PROMPT_TICKS:
-                self._turn += 1
-        return found
+        result = self.add_blocks(message)
+        if result and not isinstance(result, CertificateConflict):
+            self._queried_peer = None
+            if len(result) == 1 or self._ticks_since_request > FAST_RESPONSE_TICKS:
+                self._peer_index += 1
+        return result
 
-    def take(self, message: CertifiedBlocks) -> tuple[ProvedBlock, ...] | Contradicted:
-        """Take blocks as `receive` does, but from anyone, asked or not."""
-        start = self._proved_end()
+    def add_blocks(
+        self, message: CertifiedBlocks
+    ) -> tuple[VerifiedBlock, ...] | CertificateConflict:
+        """Verify and queue blocks like `receive`, but from any sender, even if unsolicited."""
+        start = self._get_verified_tip()
         if message.height != start.height:
             return ()
         try:
-            end, proved, certificate = prove(
-                self._ledger_id, start, message, lying_voters=self._chain.lying_voters
+            end, verified, certificate = verify_blocks(
+                self._ledger_id, start, message, byzantine_voters=self._chain.byzantine_voters
             )
             self._check_signatures(certificate)
-            _check_presence(proved)
+            _check_attachments_present(verified)
         except (Malformed, ProofMismatch, CertificateRefused) as error:
-            self.unusable = str(error) if message.blocks else ""
-            return self._contradicted(start, message) or ()
-        self.unusable = ""
-        self._end = end
-        self.waiting.extend(proved)
-        self._waiting_bytes += sum(len(raw) for block in proved for raw in block.records)
-        return proved
+            self.last_error = str(error) if message.blocks else ""
+            return self._find_conflict(start, message) or ()
+        self.last_error = ""
+        self._verified_tip = end
+        self.pending.extend(verified)
+        self._pending_bytes += sum(len(raw) for block in verified for raw in block.records)
+        return verified
 
-    def next_question(self) -> BlocksRequest:
-        """Return the question for anyone who has newer blocks."""
-        end = self._proved_end()
+    def build_request(self) -> BlocksRequest:
+        """Return a request for the blocks after the last verified one."""
+        end = self._get_verified_tip()
         return BlocksRequest(end.height, end.tree.size)
 
-    def _contradicted(self, start: _End, message: CertifiedBlocks) -> Contradicted | None:
-        """Return a contradiction if the certificate is valid here but proves another branch."""
+    def _find_conflict(
+        self, start: _VerifiedTip, message: CertifiedBlocks
+    ) -> CertificateConflict | None:
+        """Return a conflict if the certificate is valid here but proves a different branch."""
         tip = self._chain.tip
         if start.height != tip.height or not message.path_before:
             return None
-        ours = self._chain.checkpoint()
+        local_checkpoint = self._chain.checkpoint()
         try:
             certificate = parse_certificate(message.certificate)
-            sets = tip.voters.sets()
-            check_form(
+            voter_sets = tip.voters.sets()
+            check_signers(
                 certificate,
                 ledger_id=self._ledger_id,
-                voter_sets=sets,
-                lying_voters=self._chain.lying_voters,
+                voter_sets=voter_sets,
+                byzantine_voters=self._chain.byzantine_voters,
             )
             self._check_signatures(certificate)
         except (Malformed, CertificateRefused):
             return None
-        if contradict(ours, certificate.checkpoint, message.path_before):
-            return Contradicted(certificate, ours, message.path_before)
+        if are_conflicting(local_checkpoint, certificate.checkpoint, message.path_before):
+            return CertificateConflict(certificate, local_checkpoint, message.path_before)
         return None
 
     def _check_signatures(self, certificate: Certificate) -> None:
-        """Check a certificate's signatures, unless just done. Raises CertificateRefused."""
+        """Verify a certificate's signatures unless they were just verified.
+
+        Raises:
+            CertificateRefused: A signature is invalid.
+        """
         data = certificate.to_bytes()
-        if data == self._checked:
+        if data == self._last_verified_certificate:
             return
         for entry in certificate.signers:
             message = cosignature_message(certificate.checkpoint, entry.timestamp_s)
-            if not self._check(entry.node_id, message, entry.signature):
-                raise CertificateRefused("certificate", "a signature does not fit")
-        self._checked = data
+            if not self._verify_signature(entry.node_id, message, entry.signature):
+                raise CertificateRefused("certificate", "a signature is invalid")
+        self._last_verified_certificate = data
 
-    def _proved_end(self) -> _End:
-        """Return the end of the waiting proved blocks, or the chain's end if none wait."""
-        if self._end is not None:
-            return self._end
+    def _get_verified_tip(self) -> _VerifiedTip:
+        """Return the last pending block's position, or the chain's tip if none is pending."""
+        if self._verified_tip is not None:
+            return self._verified_tip
         tip = self._chain.tip
-        return _End(tip.height, tip.block_hash, tip.tree(), tip.voters)
+        return _VerifiedTip(tip.height, tip.block_hash, tip.tree(), tip.voters)
 
 
-def prove(
-    ledger_id: bytes, start: _End, message: CertifiedBlocks, *, lying_voters: int
-) -> tuple[_End, tuple[ProvedBlock, ...], Certificate]:
-    """Check that a certificate proves these blocks, except for its signatures (rules 1 and 2).
+def verify_blocks(
+    ledger_id: bytes, start: _VerifiedTip, message: CertifiedBlocks, *, byzantine_voters: int
+) -> tuple[_VerifiedTip, tuple[VerifiedBlock, ...], Certificate]:
+    """Verify that the certificate proves these blocks (rules 1 and 2), except for its signatures.
 
-    Returns the end of the blocks, the blocks and the certificate.
-    Raises Malformed, ProofMismatch or CertificateRefused if they are not proved.
+    Returns:
+        The position after the last block, the blocks, and the certificate.
+
+    Raises:
+        Malformed, ProofMismatch, CertificateRefused: The blocks are not proved.
     """
     if not message.blocks:
-        raise Malformed("certified blocks", "there are none")
+        raise Malformed("certified blocks", "the response contains no blocks")
     certificate = parse_certificate(message.certificate)
     end = start
-    proved: list[ProvedBlock] = []
+    verified: list[VerifiedBlock] = []
     for block in message.blocks:
         if end.voters != start.voters:
             raise Malformed("certified blocks", "voters change before the certificate's block")
-        header, candidates, end = _next(ledger_id, end, block)
-        own = certificate if header.height == certificate.height else None
-        proved.append(ProvedBlock(header, block.header, block.records, candidates, own))
+        header, candidates, end = _verify_next_block(ledger_id, end, block)
+        block_certificate = certificate if header.height == certificate.height else None
+        verified.append(
+            VerifiedBlock(header, block.header, block.records, candidates, block_certificate)
+        )
     if end.voters != start.voters and end.height != certificate.height:
         raise Malformed("certified blocks", "voters change before the certificate's block")
     if end.height == certificate.height and end.tree.size != certificate.tree_size:
-        raise ProofMismatch("certified blocks", "the certificate has another tree size")
+        raise ProofMismatch("certified blocks", "the certificate has a different tree size")
     check_consistency(
         old_size=end.tree.size,
         old_root=end.tree.root(),
@@ -494,47 +521,55 @@ def prove(
         new_root=certificate.root,
         proof=message.path,
     )
-    sets = required_sets(start.voters, end.voters)
+    voter_sets = required_sets(start.voters, end.voters)
     if certificate.height > end.height:
-        # It may be of a change of voters that comes later. Then new voters signed it too.
-        known = frozenset().union(*sets)
-        signers = [entry for entry in certificate.signers if entry.node_id in known]
+        # The certificate may be for a later voter change, signed by new voters too.
+        known_voters = frozenset().union(*voter_sets)
+        signers = [entry for entry in certificate.signers if entry.node_id in known_voters]
         certificate = Certificate.of(certificate.checkpoint, signers)
-    check_form(certificate, ledger_id=ledger_id, voter_sets=sets, lying_voters=lying_voters)
-    return end, tuple(proved), certificate
+    check_signers(
+        certificate, ledger_id=ledger_id, voter_sets=voter_sets, byzantine_voters=byzantine_voters
+    )
+    return end, tuple(verified), certificate
 
 
-def _next(
-    ledger_id: bytes, end: _End, block: ServedBlock
-) -> tuple[BlockHeader, tuple[Candidate, ...], _End]:
-    """Check that a block follows `end`. Returns its header, its records and the end after it."""
+def _verify_next_block(
+    ledger_id: bytes, tip: _VerifiedTip, block: ServedBlock
+) -> tuple[BlockHeader, tuple[Candidate, ...], _VerifiedTip]:
+    """Check that a block follows `tip`, and return its header, its records and the new tip."""
     header = parse_block_header(block.header)
     follows = (
         header.ledger_id == ledger_id
-        and header.height == end.height + 1
-        and header.previous_hash == end.block_hash
-        and header.tree_size == end.tree.size
+        and header.height == tip.height + 1
+        and header.previous_hash == tip.block_hash
+        and header.tree_size == tip.tree.size
         and header.record_count == len(block.records)
     )
     if not follows:
-        raise Malformed("certified blocks", f"block {header.height} does not follow")
+        raise Malformed(
+            "certified blocks", f"block {header.height} does not follow the previous one"
+        )
     records = [parse_record(raw) for raw in block.records]
     hashes = [leaf_hash(record.leaf_bytes) for record in records]
     candidates = tuple(
         Candidate(record, "", signature_valid=False, leaf_hash=hashed)
         for record, hashed in zip(records, hashes, strict=True)
     )
-    tree = end.tree.extend((*hashes, leaf_hash(block.header)))
-    return header, candidates, _End(header.height, block_hash(block.header), tree, header.voters)
+    tree = tip.tree.extend((*hashes, leaf_hash(block.header)))
+    return (
+        header,
+        candidates,
+        _VerifiedTip(header.height, block_hash(block.header), tree, header.voters),
+    )
 
 
-def _check_presence(blocks: Sequence[ProvedBlock]) -> None:
-    """Check that proved blocks have their attachments. The tree proves the leaves alone.
+def _check_attachments_present(blocks: Sequence[VerifiedBlock]) -> None:
+    """Raise Malformed if an attachment is missing, which the Merkle tree does not reveal.
 
-    Raises Malformed if one is missing. `BlockSync.accepts` finds those that differ.
+    `BlockSync.validate_attachments` later detects attachments that were altered.
     """
     for block in blocks:
         for candidate in block.candidates:
-            assert candidate.record is not None, "it is proved"
+            assert candidate.record is not None, "verified blocks contain only parsed records"
             if candidate.record.header.attached is not None and candidate.record.attached is None:
                 raise Malformed("attachment", "it is missing")

@@ -1,8 +1,8 @@
-"""One node's copy of the ledger. It executes entries in order and writes the results.
+"""One node's copy of the ledger: executes entries in order and stores the results.
 
-Everything written here is derived from the blocks (`ledger.store_keys` has the layout), so an
-auditor can derive each key and value again. Full tiles of the Merkle tree are written once, when
-they are full. The unfinished right edge stays in memory, and is rebuilt from leaves at start.
+Everything written here is derived from the blocks (see `ledger.store_keys` for the layout), so an
+auditor can recompute every key and value. A Merkle tile is written once, when it is full. The
+tree's incomplete right edge stays in memory and is rebuilt from the leaves at startup.
 """
 
 from collections.abc import Mapping, Sequence
@@ -11,19 +11,19 @@ from typing import Any
 
 import msgspec
 
-from contracts.consortium import RULES_KNOWN, genesis_state, genesis_voters
+from contracts.consortium import RULES_SUPPORTED, genesis_state, genesis_voters
 from contracts.refusals import Refusal
 from contracts.state_machine import (
     BlockExecution,
     Candidate,
     ExecutedBlock,
     Tip,
-    continued_tip,
     execute_entry,
     genesis_tip,
     parse_tip,
+    successor_tip,
 )
-from contracts.successor_ledger import carried_state
+from contracts.successor_ledger import successor_state_writes
 from ledger import store_keys
 from ledger.blocks import BlockHeader, Entry, VoterSets, parse_block_header
 from ledger.checkpoints import Checkpoint
@@ -31,8 +31,8 @@ from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
 from ledger.records import Record, parse_leaf
-from ledger.state_tree import StateTree, changed_keys, late_pages
-from ledger.store_keys import RecordLocation, find_record, place_of
+from ledger.state_tree import StateTree, changed_keys, unflushed_pages
+from ledger.store_keys import RecordLocation, find_record, hash_key
 from ledger.tree import RightEdge
 from ledger.types import Height, LeafIndex, TreeSize
 from node.replica.errors import StoreCorrupt, StoreTooNew
@@ -42,133 +42,120 @@ from node.replica.ports import (
 )
 from node.replica.write_buffer import StoreView
 
-# A filter that shows that a nonce is new, so that a new record costs no read of the store.
-#
-# It is a Bloom filter over all used nonces. It may take a new nonce for a used one, and then the
-# store is read. It never takes a used one for new. A nonce that somebody chose with care sets three
-# bits, like any other. A nonce's bits are the same in every process: Python hashes a number to its
-# remainder by a prime.
-
-
-# Writes that are not durable yet. The replica reads them before it reads the store.
-#
-# One batch is in flight at a time. Writes that come meanwhile gather for the next batch. So a turn
-# costs one synced write, however much happens in it.
-
-
-# Effects of the replica. Each goes to the shell in order, once all that it depends on is durable.
-#
-#     now ────────────────────────────────────────> effects
-#     later: gathering ── batch taken ──> flying ── batch durable ──> effects
-#
-# A certificate is reported as soon as it is assembled, if its block is durable here, and so is this
-# node's own signature in it. It can be assembled again after any loss, because each signer made its
-# signature durable before it sent it. The certificate itself is written with the next batch. A
-# certificate of a change of voters waits for that batch, because this node's later actions depend
-# on it.
-
-
-# Pages of the state tree are written long after they changed, and a few at a time.
-#
-# `ledger.state_tree` says why, and computes again the pages that a node lost with its memory. Once
-# `late_max` pages and blocks wait, their pages begin to leave. Each block then writes four times as
-# many pages as it changed. So no block has to write them all, and they are written before as many
-# wait again.
-#
-# The deepest pages leave first. So after a crash no page in the store is newer than one below it. A
-# slot that says "a fork" then has its page, with every key that was there. To make the tree whole,
-# it is enough to set again the keys that changed since.
-
-LEAVING = 4
-"""Pages that a block writes for each page that it changed, and if it changed none."""
+FLUSH_FACTOR = 4
+"""Pages that a block flushes per page that it changed, or in total if it changed none."""
 
 _path = itemgetter(0)
-"""Return the path of a (path, page) pair. A path begins with its depth."""
+"""Sort key for (path, page) pairs. A path starts with its depth."""
 
 
 class DirtyPages:
-    """Pages of the state tree over a write buffer, each as its last block left it.
+    """A write-back cache for pages of the state tree.
 
-    Invariant: the newest page at a path is in `_late`, else in `_leaving`, else in the buffer. The
-    buffer has every page as of block `_paged` or newer. `_leaving` are as of block `_left_at`.
+    Pages are written long after they change, a few at a time. `ledger.state_tree` explains why, and
+    recomputes the pages that a crash loses. A flush starts once dirty pages and unflushed blocks
+    together reach `dirty_pages_max`. Each block then writes four times as many pages as it changed,
+    so no block writes them all, and the flush ends before the limit is reached again.
+
+    The deepest pages are flushed first, so after a crash no stored page is newer than a page below
+    it. A slot that marks a fork thus always has its child page, with every key that was there.
+    Recovery only has to reapply the keys that changed since.
+
+    Invariants: the latest version of a page is in `_dirty`, else in `_flushing`, else in the
+    buffer. The buffer has every page as of `_flushed_height` or later. `_flushing` holds pages as
+    of `_flushing_height`.
     """
 
-    __slots__ = ("_buffer", "_late", "_late_max", "_leaving", "_left_at", "_paged")
+    __slots__ = (
+        "_buffer",
+        "_dirty",
+        "_dirty_pages_max",
+        "_flushed_height",
+        "_flushing",
+        "_flushing_height",
+    )
 
-    def __init__(self, buffer: StoreView, *, late_max: int) -> None:
+    def __init__(self, buffer: StoreView, *, dirty_pages_max: int) -> None:
         self._buffer = buffer
-        self._late: dict[bytes, bytes] = {}
-        self._leaving: dict[bytes, bytes] = {}
-        self._late_max = late_max
-        self._paged = self._left_at = Height(0)
+        self._dirty: dict[bytes, bytes] = {}
+        self._flushing: dict[bytes, bytes] = {}
+        self._dirty_pages_max = dirty_pages_max
+        self._flushed_height = self._flushing_height = Height(0)
 
     def get(self, path: bytes) -> bytes | None:
         """Return the page at a path, or None."""
         return (
-            self._late.get(path)
-            or self._leaving.get(path)
+            self._dirty.get(path)
+            or self._flushing.get(path)
             or self._buffer.get(store_keys.state_page_key(path))
         )
 
     def restore(self, height: Height) -> None:
-        """Compute again the pages that were not written by block `height`. Raises Malformed."""
-        self._late = late_pages(self._buffer.get, height)
+        """Recompute the pages that were still unwritten at `height`. May raise Malformed."""
+        self._dirty = unflushed_pages(self._buffer.get, height)
         while self._buffer.get(store_keys.changed_key(height)) is not None:
             height = Height(height - 1)
-        self._paged = self._left_at = height
+        self._flushed_height = self._flushing_height = height
 
-    def change(
+    def update(
         self, height: Height, pages: Mapping[bytes, bytes], writes: dict[bytes, bytes]
     ) -> None:
-        """Take the `pages` that the block at `height` changed when it set the state to `writes`."""
-        self._late.update(pages)
-        if not self._leaving and len(self._late) + height - self._paged >= self._late_max:
-            self._leaving = dict(sorted(self._late.items(), key=_path))
-            self._late, self._left_at = {}, height
+        """Record the `pages` that the block at `height` changed by applying `writes`."""
+        self._dirty.update(pages)
+        if (
+            not self._flushing
+            and len(self._dirty) + height - self._flushed_height >= self._dirty_pages_max
+        ):
+            self._flushing = dict(sorted(self._dirty.items(), key=_path))
+            self._dirty, self._flushing_height = {}, height
         puts = {store_keys.changed_key(height): changed_keys(writes)}
-        for _ in range(min(LEAVING * max(1, len(pages)), len(self._leaving))):
-            path, page = self._leaving.popitem()
+        for _ in range(min(FLUSH_FACTOR * max(1, len(pages)), len(self._flushing))):
+            path, page = self._flushing.popitem()
             puts[store_keys.state_page_key(path)] = page
         self._buffer.put_all(puts)
-        if not self._leaving:
-            self._whole_at(self._left_at)
+        if not self._flushing:
+            self._mark_flushed(self._flushing_height)
 
-    def write_all(self, height: Height, pages: Mapping[bytes, bytes]) -> None:
-        """Write every page that waits, and these `pages`. height: of the newest block."""
-        for path, page in (self._leaving | self._late | dict(pages)).items():
+    def flush_all(self, height: Height, pages: Mapping[bytes, bytes]) -> None:
+        """Write all dirty pages and `pages`, as of the latest block at `height`."""
+        for path, page in (self._flushing | self._dirty | dict(pages)).items():
             self._buffer.put(store_keys.state_page_key(path), page)
-        self._late, self._leaving, self._left_at = {}, {}, height
-        self._whole_at(height)
+        self._dirty, self._flushing, self._flushing_height = {}, {}, height
+        self._mark_flushed(height)
 
-    def _whole_at(self, height: Height) -> None:
-        """Record that the buffer has every page as of a block."""
-        for written in range(self._paged + 1, height + 1):
+    def _mark_flushed(self, height: Height) -> None:
+        """Record that the buffer has every page as of the block at `height`."""
+        for written in range(self._flushed_height + 1, height + 1):
             self._buffer.delete(store_keys.changed_key(Height(written)))
-        self._paged = height
+        self._flushed_height = height
 
 
 STORE_NAME, STORE_VERSION = b"concordat-store/", 5
-"""The layout of all stores of a node: `ledger.store_keys`, and the formats of its other stores."""
+"""The version of all of a node's stores: `ledger.store_keys` and the auxiliary formats."""
 
 
-def marks(genesis: GenesisFile, tip: Tip, *, changed: int) -> dict[bytes, bytes]:
-    """Return the marks of a store that begins at `tip`.
+def initial_marks(
+    genesis: GenesisFile, tip: Tip, *, voter_change_height: int
+) -> dict[bytes, bytes]:
+    """Return the metadata entries of a store that starts at `tip`.
 
-    changed: the last height up to there that may have changed the voters.
+    Args:
+        voter_change_height: The last height up to `tip` that may have changed the voters.
     """
     return {
         store_keys.FORMAT_MARK: b"%b%d" % (STORE_NAME, STORE_VERSION),
         store_keys.GENESIS_MARK: genesis.genesis_bytes,
         store_keys.TIP_MARK: tip.to_bytes(),
-        store_keys.VOTERS_MARK: changed.to_bytes(8, "big") + tip.height.to_bytes(8, "big"),
+        store_keys.VOTERS_MARK: voter_change_height.to_bytes(8, "big")
+        + tip.height.to_bytes(8, "big"),
     }
 
 
-KNOWN_VALUES_MAX = 4_096
-"""Limit of state values that stay in memory: every block reads settings and nodes."""
+CACHED_VALUES_MAX = 4_096
+"""Maximum number of cached state values. Every block reads the settings and the nodes."""
 
 
-class Appended(msgspec.Struct, frozen=True):
+class AppendedBlock(msgspec.Struct, frozen=True):
     """The result of executing one entry: the block, its checkpoint and the voters before it."""
 
     block: ExecutedBlock
@@ -176,37 +163,40 @@ class Appended(msgspec.Struct, frozen=True):
     voters_before: VoterSets
 
 
-REQUESTING = ("grant.request", "grant.amend")
-"""Kinds of records that wait for a decision."""
+GRANT_REQUEST_KINDS = ("grant.request", "grant.amend")
+"""Record kinds that await a decision."""
 
 
 class Chain:
-    """The executed ledger over a write buffer.
+    """The executed ledger, stored through a write buffer.
 
-    view: the state as of the tip. begins: 0 if the blocks are whole. Else this node has joined with
-    the state at this height, and earlier blocks may be missing (`node.replica.backfill`).
+    Invariant: the buffer holds exactly genesis and the blocks 1 … tip.height, or the blocks from
+    `snapshot_height` on.
 
-    Invariants: the buffer holds exactly genesis and the blocks 1 … tip.height, or those from
-    `begins` on. No block above `unchanged_above` changed the voters. No block above
-    `requested_height` requests or amends a grant.
+    Attributes:
+        view: The state as of the tip.
+        snapshot_height: 0 if all blocks are present. Otherwise the height of the state sync
+            snapshot, below which blocks may be missing (`node.replica.backfill`).
+        voter_change_height: No block above this height changed the voters.
+        grant_request_height: No block above this height requests or amends a grant.
     """
 
     __slots__ = (
         "_buffer",
         "_decoded",
-        "_edge",
         "_genesis",
-        "_known",
         "_ledger_id",
         "_nonces",
         "_pages",
-        "_rules_known",
+        "_right_edge",
+        "_rules_version_max",
+        "_state_cache",
         "_state_tree",
-        "begins",
-        "requested_height",
+        "grant_request_height",
+        "snapshot_height",
         "tip",
-        "unchanged_above",
         "view",
+        "voter_change_height",
     )
 
     def __init__(
@@ -215,61 +205,69 @@ class Chain:
         buffer: StoreView,
         *,
         nonces: NonceFilter,
-        late_max: int,
-        rules_known: int = RULES_KNOWN,
+        dirty_pages_max: int,
+        rules_version_max: int = RULES_SUPPORTED,
     ) -> None:
-        """Open the ledger in the buffer's store, or start it from genesis.
+        """Open the ledger in the buffer's store, or initialize it from genesis.
 
-        nonces: over the same store. late_max, rules_known: of `node.replica.settings`.
-        Raises StoreCorrupt if the store holds another ledger or an older layout, StoreTooNew.
+        Args:
+            nonces: A filter over the same store.
+            dirty_pages_max: See `ReplicaSettings`.
+            rules_version_max: See `ReplicaSettings`.
+
+        Raises:
+            StoreCorrupt: The store holds a different ledger or has an older layout.
+            StoreTooNew: A newer version wrote the store.
         """
         self._genesis = genesis
         self._ledger_id = genesis.ledger_id
         self._buffer = buffer
         self._nonces = nonces
-        self._rules_known = rules_known
-        self._pages = DirtyPages(buffer, late_max=late_max)
+        self._rules_version_max = rules_version_max
+        self._pages = DirtyPages(buffer, dirty_pages_max=dirty_pages_max)
         self._state_tree = StateTree(self._pages.get)
         self._decoded: dict[bytes, Any] = {}
-        self._known: dict[bytes, bytes | None] = {}
-        self.view = _StateView(buffer, self._known)
+        self._state_cache: dict[bytes, bytes | None] = {}
+        self.view = _StateView(buffer, self._state_cache)
         stored = buffer.get(store_keys.TIP_MARK)
         if stored is None:
-            self.tip = self._found()
+            self.tip = self._init_from_genesis()
         else:
             self._check_marks()
             self.tip = parse_tip(stored)
             self._restore_pages()
-        joined = buffer.get(store_keys.JOINED_MARK)
-        self.begins = 0 if joined is None else parse_tip(joined).height
-        self.unchanged_above = self._last_change()
-        self.requested_height = self.tip.height
-        self._edge = RightEdge.rebuild(TreeSize(self.tip.tree_size), leaf=self.leaf, tile=self.tile)
+        snapshot_mark = buffer.get(store_keys.BACKFILL_MARK)
+        self.snapshot_height = 0 if snapshot_mark is None else parse_tip(snapshot_mark).height
+        self.voter_change_height = self._load_voter_change_height()
+        self.grant_request_height = self.tip.height
+        self._right_edge = RightEdge.rebuild(
+            TreeSize(self.tip.tree_size), leaf=self.leaf, tile=self.tile
+        )
 
     def nonce_used(self, key: bytes, nonce: bytes) -> bool:
         """Return True if a record with this key and nonce is in the ledger."""
-        stored = store_keys.nonce_key(key, nonce)
-        return not self._nonces.is_new(stored) and self._buffer.get(stored) is not None
+        nonce_key = store_keys.nonce_key(key, nonce)
+        return not self._nonces.is_new(nonce_key) and self._buffer.get(nonce_key) is not None
 
     def find(self, record: Record) -> RecordLocation | None:
-        """Return the place of a record as `place_of` does, but faster if the record is new."""
+        """Like `locate`, but uses the nonce filter to skip the store lookup for a new record."""
         nonce = store_keys.nonce_key(record.header.key, record.header.nonce)
-        return None if self._nonces.is_new(nonce) else self.place_of(record.record_id)
+        return None if self._nonces.is_new(nonce) else self.locate(record.record_id)
 
-    def repeats_expired(self, record: Record) -> bool:
-        """Return True if a record with the same key and nonce is in the ledger, and has expired.
+    def reuses_expired_nonce(self, record: Record) -> bool:
+        """Return True if the ledger has an expired record with the same key and nonce.
 
-        Nodes that joined by state may not know such a nonce (`node.replica.state_sync`).
+        Nodes that used state sync may not know such a nonce (`node.replica.state_sync`).
         """
         nonce = store_keys.nonce_key(record.header.key, record.header.nonce)
-        place = None if self._nonces.is_new(nonce) else self._buffer.get(nonce)
-        if place is None:
+        encoded_index = None if self._nonces.is_new(nonce) else self._buffer.get(nonce)
+        if encoded_index is None:
             return False
-        first = parse_leaf(self.leaf(LeafIndex(store_keys.read_number(place))))
-        return first.header.valid_until_ms <= self.tip.time_ms
+        earlier = parse_leaf(self.leaf(LeafIndex(store_keys.read_number(encoded_index))))
+        return earlier.header.valid_until_ms <= self.tip.time_ms
 
-    def place_of(self, record_id: bytes) -> RecordLocation | None:
-        """Return the place of a record, or None if it is not in the ledger."""
+    def locate(self, record_id: bytes) -> RecordLocation | None:
+        """Return the location of a record, or None if it is not in the ledger."""
         return find_record(self._buffer.get, record_id)
 
     def execute(
@@ -279,10 +277,11 @@ class Chain:
         entry_hash: bytes,
         entry: Entry,
         candidates: Sequence[Candidate],
-    ) -> Appended:
-        """Execute the entry after the tip. Its block, leaves and state go to the buffer.
+    ) -> AppendedBlock:
+        """Execute the entry after the tip, and write its block, leaves and state to the buffer.
 
-        Raises RulesUnknown, and changes nothing, if the block needs later rules.
+        Raises:
+            RulesUnknown: The block needs a later rules version. Nothing was changed.
         """
         before = self.tip
         block = execute_entry(
@@ -296,20 +295,20 @@ class Chain:
             state_tree=self._state_tree,
             nonce_used=self.nonce_used,
             decoded=self._decoded,
-            rules_known=self._rules_known,
+            rules_supported=self._rules_version_max,
         )
         if block.tip.voters != before.voters:
-            self.unchanged_above = block.tip.height
-        if any(record.header.kind in REQUESTING for record in block.accepted):
-            self.requested_height = block.tip.height
+            self.voter_change_height = block.tip.height
+        if any(record.header.kind in GRANT_REQUEST_KINDS for record in block.accepted):
+            self.grant_request_height = block.tip.height
         self._write(block)
         self.tip = block.tip
-        return Appended(block, self.checkpoint(), before.voters)
+        return AppendedBlock(block, self.checkpoint(), before.voters)
 
     @property
-    def lying_voters(self) -> int:
-        """Number of voters that may lie, as genesis says (`ledger.checkpoints`)."""
-        return self._genesis.genesis.lying_voters
+    def byzantine_voters(self) -> int:
+        """Number of Byzantine voters to tolerate, as set in genesis (`ledger.checkpoints`)."""
+        return self._genesis.genesis.byzantine_voters
 
     def checkpoint(self) -> Checkpoint:
         """Return the checkpoint at the end of the tip's block."""
@@ -318,16 +317,16 @@ class Chain:
         )
 
     def checkpoint_at(self, height: Height) -> Checkpoint | None:
-        """Return the checkpoint at the end of a block. None: it is not here, or `height` is 0."""
-        if not max(1, self.begins) <= height <= self.tip.height:
+        """Return the checkpoint after a block, or None if `height` is 0 or not stored here."""
+        if not max(1, self.snapshot_height) <= height <= self.tip.height:
             return None
         if height == self.tip.height:
             return self.checkpoint()
-        after = self.header(Height(height + 1))
-        return Checkpoint(self._ledger_id, height, after.tree_size, after.tree_root)
+        next_header = self.header(Height(height + 1))
+        return Checkpoint(self._ledger_id, height, next_header.tree_size, next_header.tree_root)
 
     def voters_at(self, height: Height) -> VoterSets:
-        """Return the voters after the block at 0 ≤ height ≤ tip, or those of genesis before it."""
+        """Return the voters after the block at 0 ≤ height ≤ tip, or else the genesis voters."""
         if height == self.tip.height:
             return self.tip.voters
         if height <= self._genesis.genesis.height:
@@ -336,30 +335,30 @@ class Chain:
 
     def changes_voters(self, height: Height) -> bool:
         """Return True if the block at 1 ≤ height ≤ tip changed the voters."""
-        if height > self.unchanged_above:
+        if height > self.voter_change_height:
             return False
         return self.voters_at(Height(height - 1)) != self.voters_at(height)
 
     def header(self, height: Height) -> BlockHeader:
         """Return the header of the block at 1 ≤ height ≤ tip. Raises StoreCorrupt if missing."""
-        place = self._required(store_keys.block_key(height), f"block {height}")
-        return parse_block_header(self.leaf(LeafIndex(store_keys.read_number(place))))
+        encoded_index = self._get_required(store_keys.block_key(height), f"block {height}")
+        return parse_block_header(self.leaf(LeafIndex(store_keys.read_number(encoded_index))))
 
     def leaf(self, leaf_index: LeafIndex) -> bytes:
         """Return a leaf's data. Raises StoreCorrupt if it is missing."""
-        return self._required(store_keys.leaf_key(leaf_index), f"leaf {leaf_index}")
+        return self._get_required(store_keys.leaf_key(leaf_index), f"leaf {leaf_index}")
 
     def tile(self, level: int, index: int) -> bytes:
         """Return a full tile. Raises StoreCorrupt if it is missing."""
         key = store_keys.tile_key(level=level, index=index)
-        return self._required(key, f"tile {level}/{index}")
+        return self._get_required(key, f"tile {level}/{index}")
 
     def would_refuse(self, candidate: Candidate, *, time_ms: int) -> Refusal | None:
         """Return why the next block, at `time_ms` or later, would refuse this record, or None."""
-        return self.trial(time_ms=time_ms).judge(candidate)
+        return self.dry_run(time_ms=time_ms).execute_record(candidate)
 
-    def trial(self, *, time_ms: int) -> BlockExecution:
-        """Return an execution of the next block, at `time_ms` or later, that is never written."""
+    def dry_run(self, *, time_ms: int) -> BlockExecution:
+        """Return a dry run of the next block, at `time_ms` or later. It is never stored."""
         return BlockExecution(
             ledger_id=self._ledger_id,
             height=Height(self.tip.height + 1),
@@ -367,84 +366,88 @@ class Chain:
             view=self.view,
             voters=self.tip.voters,
             nonce_used=self.nonce_used,
-            decoded=self._decoded.copy(),  # the trial's own writes must not reach the next block
+            decoded=self._decoded.copy(),  # isolate the dry run's writes from the next block
         )
 
-    def carry_over(self, genesis: GenesisFile) -> None:
-        """Let the ledger that `genesis` founds begin at this one's tip, in the same buffer.
+    def start_successor(self, genesis: GenesisFile) -> None:
+        """Start the successor ledger `genesis` at this ledger's tip, in the same buffer.
 
-        This chain is of no use afterwards. Raises Malformed if the genesis does not follow from the
-        state.
+        This chain must not be used afterwards.
+
+        Raises:
+            Malformed: The genesis does not follow from the current state.
         """
-        state = carried_state(genesis, self.view)
+        state = successor_state_writes(genesis, self.view)
         update = self._state_tree.update(state)
         for key, value in state.items():
             self._buffer.put(store_keys.state_key(key), value)
         height = Height(self.tip.height)
-        self._pages.write_all(height, update.pages)
+        self._pages.flush_all(height, update.pages)
         start = (height, 0, self.header(height).entry_hash)
         self._buffer.put(store_keys.FIRST_ENTRY_MARK, encode(start))
         self._buffer.put(store_keys.SIGNED_MARK, height.to_bytes(8, "big"))
-        self._mark(genesis, continued_tip(self.tip, genesis, state_root=update.root))
+        self._write_marks(genesis, successor_tip(self.tip, genesis, state_root=update.root))
 
     def _write(self, block: ExecutedBlock) -> None:
         height = block.header.height.to_bytes(8, "big")
         puts: dict[bytes, bytes] = {}
         index = block.first_leaf_index
         for record in block.accepted:
-            place = index.to_bytes(8, "big")
+            encoded_index = index.to_bytes(8, "big")
             header = record.header
-            puts[store_keys.LEAF + place] = record.leaf_bytes
-            puts[store_keys.record_key(record.record_id)] = place + height
+            puts[store_keys.LEAF + encoded_index] = record.leaf_bytes
+            puts[store_keys.record_key(record.record_id)] = encoded_index + height
             nonce = store_keys.nonce_key(header.key, header.nonce)
-            puts[nonce] = place
+            puts[nonce] = encoded_index
             self._nonces.add(nonce)
             if record.attached is not None and header.attached is not None:
-                puts[store_keys.ATTACHED + place] = record.attached
+                puts[store_keys.ATTACHED + encoded_index] = record.attached
                 if header.attached.form == "document":
                     key = store_keys.document_key(header.attached.digest)
                     if key not in puts and self._buffer.get(key) is None:
-                        puts[key] = place
+                        puts[key] = encoded_index
             index = LeafIndex(index + 1)
         puts[store_keys.leaf_key(index)] = block.header_bytes
         puts[store_keys.BLOCK + height] = index.to_bytes(8, "big")
         for key, value in block.writes.items():
             puts[store_keys.state_key(key)] = value
-            self._known.pop(key, None)
-        lists: dict[bytes, bytes] = {}
+            self._state_cache.pop(key, None)
+        list_hashes: dict[bytes, bytes] = {}
         for list_key, number, item in block.list_items:
-            list_place = lists.get(list_key)
-            if list_place is None:
-                list_place = lists[list_key] = place_of(list_key)
-            puts[store_keys.list_item_key(list_place, number=number)] = item
-        for level, tile_index, tile in self._edge.extend(block.leaf_hashes):
+            list_hash = list_hashes.get(list_key)
+            if list_hash is None:
+                list_hash = list_hashes[list_key] = hash_key(list_key)
+            puts[store_keys.list_item_key(list_hash, number=number)] = item
+        for level, tile_index, tile in self._right_edge.extend(block.leaf_hashes):
             puts[store_keys.tile_key(level=level, index=tile_index)] = tile
         puts[store_keys.TIP_MARK] = block.tip.to_bytes()
-        puts[store_keys.VOTERS_MARK] = self.unchanged_above.to_bytes(8, "big") + height
+        puts[store_keys.VOTERS_MARK] = self.voter_change_height.to_bytes(8, "big") + height
         self._buffer.put_all(puts)
-        self._pages.change(block.height, block.pages, block.writes)
+        self._pages.update(block.height, block.pages, block.writes)
 
     def _restore_pages(self) -> None:
-        """Compute again the pages that had not been written. Raises StoreCorrupt."""
+        """Recompute the unwritten state pages. Raises StoreCorrupt if that fails."""
         try:
             self._pages.restore(Height(self.tip.height))
             root = self._state_tree.root()
         except Malformed as error:
             raise StoreCorrupt(str(error)) from None
         if root != self.tip.state_root:
-            raise StoreCorrupt("the state tree has another root than the tip's")
+            raise StoreCorrupt("the root of the state tree does not match the tip")
 
-    def _found(self) -> Tip:
-        if self._buffer.get(store_keys.JOINING_MARK) is not None:
+    def _init_from_genesis(self) -> Tip:
+        if self._buffer.get(store_keys.STATE_SYNC_MARK) is not None:
             raise StoreCorrupt(
-                "the store has a part of a state, whose copy was interrupted",
-                remedy="Start the node: it begins the copy anew.",
+                "the store holds a partial state from an interrupted state sync",
+                remedy="Start the node, which restarts the state sync.",
             )
-        if self._genesis.before is not None:
+        if self._genesis.predecessor is not None:
             raise StoreCorrupt(
-                "this ledger continues an older one, which is not in the store",
-                remedy="`concordat-node continue genesis.json --from URL --token TOKEN` fetches it "
-                "from the node of any member.",
+                "this is a successor ledger, and its predecessor is not in the store",
+                remedy=(
+                    "Fetch it from any member's node with `concordat-node recover-ledger "
+                    "genesis.json --from URL --token TOKEN`."
+                ),
             )
         state = genesis_state(self._genesis.genesis)
         update = self._state_tree.update(state)
@@ -452,39 +455,43 @@ class Chain:
             self._buffer.put(store_keys.state_key(key), value)
         for path, page in update.pages.items():
             self._buffer.put(store_keys.state_page_key(path), page)
-        return self._mark(self._genesis, genesis_tip(self._genesis, state_root=update.root))
+        return self._write_marks(self._genesis, genesis_tip(self._genesis, state_root=update.root))
 
-    def _mark(self, genesis: GenesisFile, tip: Tip) -> Tip:
-        """Write the marks of a ledger that begins at `tip`. Returns the tip."""
-        self._buffer.put_all(marks(genesis, tip, changed=tip.height))
+    def _write_marks(self, genesis: GenesisFile, tip: Tip) -> Tip:
+        """Write the metadata of a ledger that starts at `tip`, and return the tip."""
+        self._buffer.put_all(initial_marks(genesis, tip, voter_change_height=tip.height))
         return tip
 
-    def _last_change(self) -> int:
-        """Return a height above which no block changed the voters. The default is the tip's."""
+    def _load_voter_change_height(self) -> int:
+        """Return a height above which no block changed the voters, by default the tip's."""
         mark = self._buffer.get(store_keys.VOTERS_MARK) or b""
-        is_newest = mark[8:] == self.tip.height.to_bytes(8, "big")
-        return store_keys.read_number(mark[:8]) if is_newest else self.tip.height
+        is_current = mark[8:] == self.tip.height.to_bytes(8, "big")
+        return store_keys.read_number(mark[:8]) if is_current else self.tip.height
 
     def _check_marks(self) -> None:
         name, _, number = (self._buffer.get(store_keys.FORMAT_MARK) or b"").rpartition(b"/")
         if name + b"/" != STORE_NAME or not number.isdigit():
-            raise StoreCorrupt("the store does not say which version wrote it")
+            raise StoreCorrupt("the store does not record which version wrote it")
         if int(number) > STORE_VERSION:
-            raise StoreTooNew(int(number), known=STORE_VERSION)
+            raise StoreTooNew(int(number), supported=STORE_VERSION)
         if int(number) < STORE_VERSION:
             raise StoreCorrupt(
                 f"the store has layout {int(number)}, and this version reads {STORE_VERSION}",
-                remedy="It was written before 0.1.0. Use the version that wrote it, or found a new "
-                "ledger.",
+                remedy=(
+                    "It was written before 0.1.0. Use the version that wrote it, or create a new "
+                    "ledger."
+                ),
             )
         if self._buffer.get(store_keys.GENESIS_MARK) != self._genesis.genesis_bytes:
             raise StoreCorrupt(
-                "the store holds another ledger than this genesis starts",
-                remedy="Is this the right genesis file, and the right data folder? Correct "
-                "node.genesis or node.data; the node's key is as good as before.",
+                "the store holds a different ledger than this genesis file defines",
+                remedy=(
+                    "Check that node.genesis and node.data point to the right genesis file and "
+                    "data directory. The node's key is still usable."
+                ),
             )
 
-    def _required(self, key: bytes, what: str) -> bytes:
+    def _get_required(self, key: bytes, what: str) -> bytes:
         value = self._buffer.get(key)
         if value is None:
             raise StoreCorrupt(f"{what} is missing")
@@ -492,10 +499,10 @@ class Chain:
 
 
 class LedgerClock:
-    """This node's clock, but never before the newest block: the earliest time of the next block.
+    """The earliest possible time of the next block: the local clock, but never before the tip.
 
-    It dates records and judges grants. If clocks that were ahead are set right, the ledger's time
-    stands still until they have caught up with it (docs/internals/decisions/0017).
+    Used to timestamp records and evaluate grants. After fast clocks are corrected, ledger time does
+    not advance until they have caught up with it (docs/internals/decisions/0017).
     """
 
     def __init__(self, clock: Clock, chain: Chain) -> None:
@@ -508,27 +515,26 @@ class LedgerClock:
 
     @property
     def ahead_ms(self) -> int:
-        """Milliseconds by which the newest block is ahead of this node's clock, 0 if it is not."""
+        """Milliseconds by which the latest block is ahead of this node's clock, or 0."""
         return max(0, self._chain.tip.time_ms - self._clock.now_ms())
 
 
 class _StateView:
-    """The contracts' view of the state over the buffer.
+    """The contracts' view of the state, with a read-through cache over the buffer.
 
-    known: values that were read already, None for keys without one. The chain removes what a block
-    changes.
+    The cache holds None for absent keys. The chain invalidates the keys that a block changes.
     """
 
-    __slots__ = ("_buffer", "_known")
+    __slots__ = ("_buffer", "_cache")
 
-    def __init__(self, buffer: StoreView, known: dict[bytes, bytes | None]) -> None:
+    def __init__(self, buffer: StoreView, cache: dict[bytes, bytes | None]) -> None:
         self._buffer = buffer
-        self._known = known
+        self._cache = cache
 
     def get(self, key: bytes) -> bytes | None:
         """Return the state value at `key`, or None."""
-        if key not in self._known:
-            if len(self._known) >= KNOWN_VALUES_MAX:
-                self._known.clear()
-            self._known[key] = self._buffer.get(store_keys.state_key(key))
-        return self._known[key]
+        if key not in self._cache:
+            if len(self._cache) >= CACHED_VALUES_MAX:
+                self._cache.clear()
+            self._cache[key] = self._buffer.get(store_keys.state_key(key))
+        return self._cache[key]

@@ -1,8 +1,28 @@
-"""Checkpoint signatures: signed, sent and gathered, up to certificates and evidence.
+"""Signs checkpoints, collects peers' cosignatures and assembles certificates.
 
-This node signs at most one checkpoint for each height, and only at rising heights. The signature
-leaves once the batch with it and its block is durable. The node keeps a certificate if it is the
-last of its day, of a change of voters, or the newest.
+Every node assembles its own certificates, so no leader can withhold one. A certificate stays in the
+store if it is the latest, the last of its day, or for a voter change.
+
+1. A voter signs the checkpoint after each block that it executes: at most one per height, and only
+   at increasing heights. The signature is sent only after the batch with it and its block is
+   durable. A learner signs the latest block every few seconds, to show its progress.
+2. A certificate consists of valid signatures on one checkpoint by a quorum of the voters in force
+   before its block. If the block changes the voters, a quorum of the new voters must sign too. In a
+   joint configuration, each of the two sets needs a quorum. `ledger.checkpoints` defines the
+   quorum: a majority, or more if genesis requires it. In that case Raft, which needs only a
+   majority, may proceed without certificates.
+3. No block above an uncertified voter change is certified before that change is.
+4. A certificate covers all earlier blocks, so only signatures at the latest certifiable height are
+   worth verifying. A node verifies them once per tick, unless a client is waiting.
+5. A valid signature on a different checkpoint than this node executed at that height is evidence of
+   misbehaviour. A quorum of them is a certificate that contradicts this node's ledger.
+
+Signatures on blocks that this node has not yet executed are buffered, at most
+`SIGNATURES_PER_NODE_MAX` per node. Beyond that the oldest are evicted, since later ones cover them.
+Conflicting signatures are held separately, at most `CONFLICTING_PER_NODE_MAX` per node.
+
+A peer's certificate relays the signatures of other nodes. These count only after verification, one
+certificate per peer at a time. Otherwise a peer could evict real signatures with forged ones.
 """
 
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
@@ -26,131 +46,115 @@ from ledger.checkpoints import (
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.types import Height, NodeId
-from node.replica.chain import Appended, Chain
+from node.replica.chain import AppendedBlock, Chain
 from node.replica.effect_queue import DurableProgress
 from node.replica.evidence import EvidenceLog
 from node.replica.messages import COSIGNATURES_MAX, Cosignatures
-from node.replica.ports import Alarm, Outside, SignatureJob
+from node.replica.ports import Alarm, Environment, SignatureJob
 from node.replica.write_buffer import WriteBuffer
-
-# From signatures to certificates: each node assembles its own, so no leader can withhold one.
-#
-# Rule 1. A voter signs the checkpoint at the end of each block that it executes: at most one for
-# each height, and only at rising heights. The signature leaves only after the batch that holds it
-# and its block is durable. A node without a vote signs the newest block every few seconds, which
-# shows the others how far it is.
-# Rule 2. A certificate is valid signatures on one checkpoint by enough of the voters in force
-# before its block. For a block that changes voters, enough of the voters after it have to sign too.
-# In a joint configuration each of the two sets needs enough. `ledger.checkpoints` says how many
-# are enough: a majority, or more if genesis asks for more. Then Raft may go on without
-# certificates, as it needs only a majority.
-# Rule 3. No block above an uncertified change of voters is certified before that change is.
-# Rule 4. A certificate covers every earlier block. So only signatures on the newest height that can
-# have one are worth checking. Nodes whose clients wait for no certificate check them once a tick.
-# Rule 5. A valid signature on another content than this node executed at that height is evidence
-# against somebody. Enough of them are a certificate that contradicts this node's ledger.
-#
-# Signatures of others on blocks that this node has yet to execute wait here, at most
-# `SIGNATURES_PER_NODE_MAX` a node. Beyond that the oldest height goes, because a later one covers
-# it. Contradicting signatures are kept apart, at most `CONTRARY_PER_NODE_MAX` heights a node.
-#
-# A certificate from a peer holds signatures of others. They count only after they were checked, one
-# certificate of each peer at a time. Otherwise a peer could invent some and push out real
-# signatures.
 
 DAY_S = 86_400
 
-CLOCK_S_END = 2**53
-"""Signatures of this time or later are in no new certificate: browsers cannot read the number."""
+TIMESTAMP_LIMIT_S = 2**53
+"""Signatures with this timestamp or later stay out of new certificates: browsers cannot read it."""
 
 SIGNATURES_PER_NODE_MAX = 1_024
-"""Limit of one node's signatures that wait for execution or a certificate."""
+"""Maximum number of one node's signatures that await execution or a certificate."""
 
 UNCERTIFIED_BLOCKS_MAX = 1_000
-"""Blocks without a certificate after which a leader proposes no more records.
+"""Backpressure: uncertified blocks at which a leader stops proposing records.
 
-If genesis asks for more signatures than a majority, Raft goes on while certificates wait for a node
-that is down. This limits the waiting blocks. It is less than SIGNATURES_PER_NODE_MAX.
+If genesis requires more signatures than a majority, Raft proceeds while certificates wait for a
+node that is down. This bounds the backlog. It is less than SIGNATURES_PER_NODE_MAX.
 """
 
-DROPPED_AT_ONCE = 64
-"""Signatures that are dropped at a time when there are too many, so that this is rare."""
+EVICTION_BATCH_SIZE = 64
+"""Signatures evicted at a time when the limit is exceeded, so that eviction is rare."""
 
-CONTRARY_PER_NODE_MAX = 64
-"""Limit of one node's signatures that contradict what this node executed; the oldest go."""
+CONFLICTING_PER_NODE_MAX = 64
+"""Maximum number of one node's conflicting signatures. The oldest are evicted."""
 
 
-class Uncertified(msgspec.Struct, frozen=True):
-    """An executed block without a certificate: its checkpoint, and the voters who must sign it."""
+class UncertifiedBlock(msgspec.Struct, frozen=True):
+    """An executed block without a certificate, and the voter sets that must sign it."""
 
     checkpoint: Checkpoint
-    required: tuple[tuple[NodeId, ...], ...]
+    required_sets: tuple[tuple[NodeId, ...], ...]
     changes_voters: bool
 
 
-class _Claim(msgspec.Struct):
-    """A received signature. `valid` is None until it has been checked."""
+class _Signature(msgspec.Struct):
+    """A received signature. `valid` is None until it has been verified."""
 
     signed: SignedCheckpoint
     checkpoint: Checkpoint
     valid: bool | None = None
-    asked: bool = False
+    is_requested: bool = False
 
 
-Signed = tuple[NodeId, SignedCheckpoint]
-"""A signature and the node that is said to have made it."""
+NodeSignature = tuple[NodeId, SignedCheckpoint]
+"""A signature and its alleged signer."""
 
 
 @dataclass(slots=True)
-class _Told:
-    """Signatures of others that one peer showed.
+class _RelayedSignatures:
+    """Other nodes' signatures that one peer relayed in certificates.
 
-    checking: those under way. next: those of its newest certificate, which wait for that.
+    Attributes:
+        verifying: The signatures being verified.
+        queued: The signatures of the peer's latest certificate, which are verified next.
     """
 
-    checking: set[Signed] = field(default_factory=set)
-    next: tuple[Signed, ...] = ()
+    verifying: set[NodeSignature] = field(default_factory=set)
+    queued: tuple[NodeSignature, ...] = ()
 
 
-def _job(node_id: NodeId, signed: SignedCheckpoint, ledger_id: bytes) -> SignatureJob:
+def _signature_job(node_id: NodeId, signed: SignedCheckpoint, ledger_id: bytes) -> SignatureJob:
     message = cosignature_message(signed.checkpoint(ledger_id), signed.timestamp_s)
     return SignatureJob(node_id, message, signed.signature)
 
 
-def is_same_day(one: Certificate, other: Certificate) -> bool:
-    """Return True if two certificates are of one day (UTC).
+def is_same_day(certificate: Certificate, other: Certificate) -> bool:
+    """Return True if two certificates are from the same UTC day.
 
-    The median of the signers' clocks decides; of two clocks in the middle, both. So no single clock
-    can make two days one. The last certificate of each day is kept for good.
+    The median of the signers' timestamps decides, or both middle values if their number is even, so
+    no single clock can merge two days. The last certificate of each day is retained permanently.
     """
-    first = [each.timestamp_s // DAY_S for each in one.signers]
-    second = [each.timestamp_s // DAY_S for each in other.signers]
-    return median_low(first) == median_low(second) and median_high(first) == median_high(second)
+    days = [signer.timestamp_s // DAY_S for signer in certificate.signers]
+    other_days = [signer.timestamp_s // DAY_S for signer in other.signers]
+    return median_low(days) == median_low(other_days) and median_high(days) == median_high(
+        other_days
+    )
 
 
-RECENT_MAX = 1_024
-"""Limit of own checkpoints in memory, by height. Older ones are read from the chain."""
+CACHED_CHECKPOINTS_MAX = 1_024
+"""Maximum number of local checkpoints cached by height. Older ones are read from the chain."""
 
-LOOKED_UP_MAX = 16
-"""Limit of signatures in one message whose heights are read from the chain.
+LOOKUPS_PER_MESSAGE_MAX = 16
+"""Maximum number of signatures per message whose checkpoints are read from the chain.
 
-Further ones are ignored. Otherwise a peer could keep this node reading.
+The rest are ignored, so that a peer cannot keep this node busy reading.
 """
 
 
 class Cosigner:
-    """This node's signatures, those of others, and the certificates that they make.
+    """Tracks this node's and its peers' signatures, and assembles certificates from them.
 
-    certificate: the newest one, durable or on its way there. certified_height: its height, 0 if
-    there is none. signed_height: the highest height that this node has signed, 0 if none.
-    contradicted: True once a certificate has contradicted this node's ledger. has_missed: True if
-    `sign_missed` may have work.
+    Invariants:
 
-    Invariants: every height in `_executed` and `_claims` is above `certified_height`, except the
-    newest block if this node signed it after others had certified it. `_executed` and `_changes`,
-    its heights that change voters, ascend. `_executed` and `_claims[node]` hold at most
-    SIGNATURES_PER_NODE_MAX heights, always with the first uncertified change. `_claims` has no
-    signature on another content than this node executed; `_contrary` has those.
+    - Every height in `_uncertified` and `_signatures` is above `certified_height`, except for the
+      latest block if this node signed it after others had certified it.
+    - `_uncertified` and `_voter_changes`, those of its heights that change the voters, ascend.
+    - `_uncertified` and each `_signatures[node]` hold at most SIGNATURES_PER_NODE_MAX heights,
+      always including the first uncertified voter change.
+    - Signatures that conflict with local execution are in `_conflicting`, not in `_signatures`.
+
+    Attributes:
+        certificate: The latest certificate, which may not be durable yet.
+        certified_height: Its height, or 0.
+        signed_height: The highest height that this node has signed, or 0.
+        is_contradicted: True once a certificate has contradicted this node's ledger.
+        has_missed_blocks: True if `sign_missed` may have blocks to sign.
     """
 
     def __init__(
@@ -160,108 +164,110 @@ class Cosigner:
         node_id: NodeId,
         chain: Chain,
         buffer: WriteBuffer,
-        outside: Outside,
+        environment: Environment,
     ) -> None:
-        """Restore the newest certificate and this node's signatures above it."""
+        """Restore the latest certificate and this node's signatures above it."""
         self._ledger_id = ledger_id
         self._node_id = node_id
         self._chain = chain
         self._buffer = buffer
-        self._outside = outside
-        self._evidence = EvidenceLog(buffer, outside.store)
-        self._lying_voters = chain.lying_voters
+        self._environment = environment
+        self._evidence = EvidenceLog(buffer, environment.store)
+        self._byzantine_voters = chain.byzantine_voters
         self.certificate: Certificate | None = None
         self.certified_height = Height(0)
-        self._executed: dict[Height, Uncertified] = {}
-        self._changes: list[Height] = []
-        self._claims: dict[NodeId, dict[Height, _Claim]] = {}
-        self._contrary: dict[NodeId, dict[Height, _Claim]] = {}
-        self._told: dict[NodeId, _Told] = {}
-        self._recent: dict[Height, Checkpoint] = {}
-        self._news: list[SignedCheckpoint] = []
-        self._newest: dict[NodeId, SignedCheckpoint] = {}
-        self._forgers: set[NodeId] = set()  # nodes that sent invalid signatures of their own
-        self.contradicted = False
-        self._signatures_from = 1
-        self.has_missed = True
+        self._uncertified: dict[Height, UncertifiedBlock] = {}
+        self._voter_changes: list[Height] = []
+        self._signatures: dict[NodeId, dict[Height, _Signature]] = {}
+        self._conflicting: dict[NodeId, dict[Height, _Signature]] = {}
+        self._relayed: dict[NodeId, _RelayedSignatures] = {}
+        self._checkpoint_cache: dict[Height, Checkpoint] = {}
+        self._unsent: list[SignedCheckpoint] = []
+        self._latest_by_peer: dict[NodeId, SignedCheckpoint] = {}
+        self._forgers: set[NodeId] = set()  # nodes whose own signatures were invalid
+        self.is_contradicted = False
+        self._first_stored_height = 1
+        self.has_missed_blocks = True
         self.signed_height = self._load()
 
-    def reached(self) -> DurableProgress:
-        """Return the progress that the next batch brings to the store."""
+    def pending_progress(self) -> DurableProgress:
+        """Return the store's progress as it will be after the next batch."""
         return DurableProgress(self._chain.tip.height, self.signed_height, self.certificate)
 
-    # Own signatures.
+    # This node's signatures.
 
-    def executed(self, appended: Appended, *, gather: bool, sign: bool) -> None:
-        """Take an executed block.
+    def on_executed(self, appended: AppendedBlock, *, collect: bool, sign: bool) -> None:
+        """Handle an executed block.
 
-        gather: assemble its certificate here, as always if the block changes voters. sign: sign it
-        too (rule 1). A node that executes its ledger again has signed the first blocks already.
+        Args:
+            collect: Assemble its certificate here. Implied if the block changes the voters.
+            sign: Also sign it (rule 1), unless already signed, as when re-executing the ledger.
         """
         checkpoint = appended.checkpoint
         height = Height(checkpoint.height)
-        self._recent[height] = checkpoint
-        if len(self._recent) > RECENT_MAX:
-            del self._recent[next(iter(self._recent))]
+        self._checkpoint_cache[height] = checkpoint
+        if len(self._checkpoint_cache) > CACHED_CHECKPOINTS_MAX:
+            del self._checkpoint_cache[next(iter(self._checkpoint_cache))]
         before, after = appended.voters_before, appended.block.header.voters
-        changes = before != after
-        gather |= changes
+        changes_voters = before != after
+        collect |= changes_voters
         required = required_sets(before, after)
-        votes = any(self._node_id in voters for voters in required)
-        self.has_missed |= votes and not (gather and sign)
-        if gather or self.uncertified_change() is not None:
-            self._gather_for(Uncertified(checkpoint, required, changes))
-            if gather and sign and votes and height > self.signed_height:
+        is_voter = any(self._node_id in voters for voters in required)
+        self.has_missed_blocks |= is_voter and not (collect and sign)
+        if collect or self.uncertified_change() is not None:
+            self._start_collecting(UncertifiedBlock(checkpoint, required, changes_voters))
+            if collect and sign and is_voter and height > self.signed_height:
                 self._sign(checkpoint)
 
-    def _gather_for(self, block: Uncertified) -> None:
-        """Gather signatures for an executed block from now on."""
+    def _start_collecting(self, block: UncertifiedBlock) -> None:
+        """Start collecting signatures for an executed block."""
         height = Height(block.checkpoint.height)
-        self._executed[height] = block
+        self._uncertified[height] = block
         if block.changes_voters:
-            self._changes.append(height)
-        if len(self._executed) > SIGNATURES_PER_NODE_MAX:
-            del self._executed[self._least(self._executed)]
-        for node_id, claims in self._claims.items():
-            claim = claims.get(height)
-            if claim is not None and claim.checkpoint != block.checkpoint:
-                self._contradicts(node_id, claims.pop(height).signed)
+            self._voter_changes.append(height)
+        if len(self._uncertified) > SIGNATURES_PER_NODE_MAX:
+            del self._uncertified[self._lowest_evictable(self._uncertified)]
+        for node_id, by_height in self._signatures.items():
+            tracked = by_height.get(height)
+            if tracked is not None and tracked.checkpoint != block.checkpoint:
+                self._add_conflicting(node_id, by_height.pop(height).signed)
 
-    def sign_newest(self) -> None:
-        """Sign the newest block, which covers all before it, to show how far this node is.
+    def sign_latest(self) -> None:
+        """Sign the latest block, which covers all earlier ones, to show this node's progress.
 
-        `Replica.tick` calls it every few seconds. A node without a vote signs only here. It signs
-        nothing above a change of voters, which may still need its signature.
+        `Replica.tick` calls this every few seconds. It is the only place where a learner signs.
+        Nothing is signed above an uncertified voter change, which may still need this signature.
         """
         if self._chain.tip.height > self.signed_height and self.uncertified_change() is None:
             self._sign(self._chain.checkpoint())
 
     def sign_missed(self, *, idle: bool) -> bool:
-        """Sign executed blocks that lack this node's signature. Returns True if there were any.
+        """Sign executed blocks that are missing this node's signature. Returns True if any were.
 
-        These are the uncertified changes of voters, and the newest block. Without this signature
-        any of them might never be certified, the newest block until there is another one. The
-        signature also shows that a node that is to become a voter keeps up.
+        These are the uncertified voter changes and the latest block. Without this signature they
+        might never be certified (the latest block not until another one follows). The signature
+        also shows that a prospective voter is keeping up.
 
-        idle: nothing waits to be executed. Otherwise the newest block can wait. The changes cannot,
-        because signatures only go upwards.
+        Args:
+            idle: Nothing awaits execution. Otherwise the latest block is left for later. Voter
+                changes cannot wait, because signed heights only increase.
         """
-        if not self.has_missed:
+        if not self.has_missed_blocks:
             return False
-        self.has_missed = not idle
+        self.has_missed_blocks = not idle
         signed_height = self.signed_height
-        newest = (Height(self._chain.tip.height),) if idle else ()
-        for height in (*self._changes, *newest):
+        latest = (Height(self._chain.tip.height),) if idle else ()
+        for height in (*self._voter_changes, *latest):
             if height > self.signed_height:
-                checkpoint = self._own_checkpoint(height)
+                checkpoint = self._local_checkpoint(height)
                 assert checkpoint is not None, "it was executed"
                 self._sign(checkpoint)
         return self.signed_height > signed_height
 
     def _sign(self, checkpoint: Checkpoint) -> None:
-        assert checkpoint.height > self.signed_height, "a height is signed once, and only upwards"
-        timestamp_s = self._outside.clock.now_ms() // 1000
-        signature = self._outside.signer.sign_checkpoint(
+        assert checkpoint.height > self.signed_height, "signed heights must strictly increase"
+        timestamp_s = self._environment.clock.now_ms() // 1000
+        signature = self._environment.signer.sign_checkpoint(
             cosignature_message(checkpoint, timestamp_s)
         )
         signed = SignedCheckpoint(
@@ -269,57 +275,60 @@ class Cosigner:
         )
         height = Height(checkpoint.height)
         self.signed_height = height
-        self._signatures_from = min(self._signatures_from, height)
+        self._first_stored_height = min(self._first_stored_height, height)
         self._buffer.put(store_keys.own_signature_key(height), encode(signed))
         self._buffer.put(store_keys.SIGNED_MARK, height.to_bytes(8, "big"))
-        self._news.append(signed)
-        self._claim(self._node_id, signed).valid = True
+        self._unsent.append(signed)
+        self._add_signature(self._node_id, signed).valid = True
 
-    def take_news(self) -> Iterable[Cosignatures]:
-        """Return new own signatures for everyone. They leave once their batch is durable."""
-        if not self._news:
+    def take_unsent(self) -> Iterable[Cosignatures]:
+        """Return this node's new signatures, to be broadcast once their batch is durable."""
+        if not self._unsent:
             return ()
-        news, self._news = self._news, []
-        return _parts(news)
+        unsent, self._unsent = self._unsent, []
+        return _split_into_messages(unsent)
 
     def own_signatures(self, *, up_to: int) -> Iterator[Cosignatures]:
-        """Return own signatures above the newest certificate, for a newly connected peer."""
-        claims = self._claims.get(self._node_id, {})
-        return _parts([claims[height].signed for height in sorted(claims) if height <= up_to])
+        """Return this node's signatures above the latest certificate, for a new connection."""
+        by_height = self._signatures.get(self._node_id, {})
+        return _split_into_messages(
+            [by_height[height].signed for height in sorted(by_height) if height <= up_to]
+        )
 
-    # Signatures of others.
+    # Peers' signatures.
 
-    def received(self, sender: NodeId, signatures: Sequence[SignedCheckpoint]) -> None:
-        """Take a node's own signatures, sent by itself."""
-        newest = max(signatures, key=lambda signed: signed.height)
-        known = self._newest.get(sender)
-        if known is None or known.height < newest.height:
-            self._newest[sender] = newest
-        looked_up = 0
+    def receive_signatures(self, sender: NodeId, signatures: Sequence[SignedCheckpoint]) -> None:
+        """Handle signatures that a peer sent in its own name."""
+        latest = max(signatures, key=lambda signed: signed.height)
+        existing = self._latest_by_peer.get(sender)
+        if existing is None or existing.height < latest.height:
+            self._latest_by_peer[sender] = latest
+        lookups = 0
         for signed in signatures:
-            looked_up += (
-                signed.height not in self._recent and signed.height < self._chain.tip.height
+            lookups += (
+                signed.height not in self._checkpoint_cache
+                and signed.height < self._chain.tip.height
             )
-            if looked_up <= LOOKED_UP_MAX:
-                self._received(sender, signed)
+            if lookups <= LOOKUPS_PER_MESSAGE_MAX:
+                self._receive_signature(sender, signed)
 
-    def _received(self, node_id: NodeId, signed: SignedCheckpoint) -> None:
-        """Add a signature that came from a node. It counts only after its check."""
+    def _receive_signature(self, node_id: NodeId, signed: SignedCheckpoint) -> None:
+        """Add a peer's signature. It counts only after verification."""
         if node_id == self._node_id:
             return
-        ours = self._own_checkpoint(signed.height)
-        if ours is not None and signed.checkpoint(self._ledger_id) != ours:
-            self._contradicts(node_id, signed)
-        elif signed.height > self.certified_height and signed.timestamp_s < CLOCK_S_END:
-            known = self._claims.get(node_id, {}).get(Height(signed.height))
-            if known is None or (known.valid is not True and known.signed != signed):
-                self._claim(node_id, signed)
+        local = self._local_checkpoint(signed.height)
+        if local is not None and signed.checkpoint(self._ledger_id) != local:
+            self._add_conflicting(node_id, signed)
+        elif signed.height > self.certified_height and signed.timestamp_s < TIMESTAMP_LIMIT_S:
+            existing = self._signatures.get(node_id, {}).get(Height(signed.height))
+            if existing is None or (existing.valid is not True and existing.signed != signed):
+                self._add_signature(node_id, signed)
 
-    def received_certificate(self, sender: NodeId, data: bytes, members: Sequence[NodeId]) -> int:
-        """Take a certificate from anyone. Its signatures count if they are valid.
+    def receive_certificate(self, sender: NodeId, data: bytes, members: Sequence[NodeId]) -> int:
+        """Handle a certificate from any peer. Its signatures count once they are verified.
 
-        Returns the height that the certificate claims, or 0 if it is not a certificate of this
-        ledger.
+        Returns:
+            The height that the certificate claims, or 0 if it is not a certificate of this ledger.
         """
         try:
             certificate = parse_certificate(data)
@@ -327,158 +336,170 @@ class Cosigner:
             return 0
         if certificate.ledger_id != self._ledger_id:
             return 0
-        ours = self._own_checkpoint(certificate.height)
-        if certificate.height > self.certified_height or certificate.checkpoint != ours:
-            self._hear(sender, signatures_in(certificate, members))
+        local = self._local_checkpoint(certificate.height)
+        if certificate.height > self.certified_height or certificate.checkpoint != local:
+            self._queue_relayed(sender, signatures_in(certificate, members))
         return certificate.height
 
-    def _hear(self, teller: NodeId, signatures: Sequence[Signed]) -> None:
-        """Add the signatures of a certificate from a peer. They count only after their check."""
-        news = tuple(
+    def _queue_relayed(self, peer: NodeId, signatures: Sequence[NodeSignature]) -> None:
+        """Queue the unknown signatures of a peer's certificate for verification."""
+        unknown = tuple(
             (node_id, signed)
             for node_id, signed in signatures
-            if node_id != self._node_id and not self._knows(node_id, signed)
+            if node_id != self._node_id and not self._is_known(node_id, signed)
         )
-        if news:
-            self._told.setdefault(teller, _Told()).next = news
+        if unknown:
+            self._relayed.setdefault(peer, _RelayedSignatures()).queued = unknown
 
-    def _knows(self, node_id: NodeId, signed: SignedCheckpoint) -> bool:
-        """Return True if exactly this signature is here already."""
+    def _is_known(self, node_id: NodeId, signed: SignedCheckpoint) -> bool:
+        """Return True if exactly this signature is already known."""
         height = Height(signed.height)
-        claims = (kept.get(node_id, {}).get(height) for kept in (self._claims, self._contrary))
-        return any(claim is not None and claim.signed == signed for claim in claims)
+        by_height = (
+            table.get(node_id, {}).get(height) for table in (self._signatures, self._conflicting)
+        )
+        return any(tracked is not None and tracked.signed == signed for tracked in by_height)
 
-    def _claim(self, node_id: NodeId, signed: SignedCheckpoint) -> _Claim:
-        claims = self._claims.setdefault(node_id, {})
-        claim = _Claim(signed, signed.checkpoint(self._ledger_id))
-        claims[Height(signed.height)] = claim
-        if len(claims) > SIGNATURES_PER_NODE_MAX:
+    def _add_signature(self, node_id: NodeId, signed: SignedCheckpoint) -> _Signature:
+        by_height = self._signatures.setdefault(node_id, {})
+        tracked = _Signature(signed, signed.checkpoint(self._ledger_id))
+        by_height[Height(signed.height)] = tracked
+        if len(by_height) > SIGNATURES_PER_NODE_MAX:
             change = self.uncertified_change()
-            for oldest in sorted(at for at in claims if at != change)[:DROPPED_AT_ONCE]:
-                del claims[oldest]
-        return claim
+            for oldest in sorted(height for height in by_height if height != change)[
+                :EVICTION_BATCH_SIZE
+            ]:
+                del by_height[oldest]
+        return tracked
 
-    def _least(self, heights: Iterable[Height]) -> Height:
-        """Return the lowest height that a later certificate covers (rules 3 and 4).
-
-        heights: two or more.
-        """
+    def _lowest_evictable(self, heights: Iterable[Height]) -> Height:
+        """Return the lowest of two or more heights that a later certificate covers (rules 3, 4)."""
         change = self.uncertified_change()
         return min(height for height in heights if height != change)
 
-    def _contradicts(self, node_id: NodeId, signed: SignedCheckpoint) -> None:
-        claims = self._contrary.setdefault(node_id, {})
-        known = claims.get(Height(signed.height))
-        if known is None or known.signed != signed:
-            claims[Height(signed.height)] = _Claim(signed, signed.checkpoint(self._ledger_id))
-        if len(claims) > CONTRARY_PER_NODE_MAX:
-            del claims[min(claims)]
+    def _add_conflicting(self, node_id: NodeId, signed: SignedCheckpoint) -> None:
+        by_height = self._conflicting.setdefault(node_id, {})
+        existing = by_height.get(Height(signed.height))
+        if existing is None or existing.signed != signed:
+            by_height[Height(signed.height)] = _Signature(
+                signed, signed.checkpoint(self._ledger_id)
+            )
+        if len(by_height) > CONFLICTING_PER_NODE_MAX:
+            del by_height[min(by_height)]
 
-    # Checks.
+    # Signature verification.
 
-    def jobs(self) -> list[tuple[NodeId, SignedCheckpoint, SignatureJob]]:
-        """Return the signatures to check now, each once: those that could decide something.
+    def take_jobs(self) -> list[tuple[NodeId, SignedCheckpoint, SignatureJob]]:
+        """Return the signatures that could decide something and are not yet being verified.
 
-        These are the signatures on the newest height that would be certified if all were valid
-        (rule 4), and every one that differs from what this node executed (rule 5).
+        These are the signatures at the latest height that would be certified if all were valid
+        (rule 4), and all that conflict with local execution (rule 5).
         """
-        jobs = [(*told, _job(*told, self._ledger_id)) for told in self._next_told()]
-        if not self._executed and not self._contrary:
-            return jobs
-        wanted = [
-            (node_id, claim)
-            for node_id, claims in sorted(self._contrary.items())
-            for claim in claims.values()
+        jobs = [
+            (*relayed, _signature_job(*relayed, self._ledger_id))
+            for relayed in self._take_relayed()
         ]
-        height = self._newest_with_enough(checked_only=False, distrusted=self._forgers)
+        if not self._uncertified and not self._conflicting:
+            return jobs
+        to_verify = [
+            (node_id, tracked)
+            for node_id, by_height in sorted(self._conflicting.items())
+            for tracked in by_height.values()
+        ]
+        height = self._latest_quorum_height(verified_only=False, distrusted=self._forgers)
         if height is None and self._forgers:
-            height = self._newest_with_enough(checked_only=False)
+            height = self._latest_quorum_height(verified_only=False)
         if height is not None:
-            wanted += self._on(height)
-        for node_id, claim in wanted:
-            if claim.valid is None and not claim.asked:
-                claim.asked = True
-                jobs.append((node_id, claim.signed, _job(node_id, claim.signed, self._ledger_id)))
+            to_verify += self._signatures_at(height)
+        for node_id, tracked in to_verify:
+            if tracked.valid is None and not tracked.is_requested:
+                tracked.is_requested = True
+                jobs.append(
+                    (
+                        node_id,
+                        tracked.signed,
+                        _signature_job(node_id, tracked.signed, self._ledger_id),
+                    )
+                )
         return jobs
 
-    def _next_told(self) -> list[Signed]:
-        """Return signatures from peers' certificates to check now, one certificate a peer."""
-        found: list[Signed] = []
-        for told in self._told.values():
-            if told.next and not told.checking:
-                found += told.next
-                told.checking, told.next = set(told.next), ()
-        return found
+    def _take_relayed(self) -> list[NodeSignature]:
+        """Return the relayed signatures to verify now, from one certificate per peer."""
+        to_verify: list[NodeSignature] = []
+        for relayed in self._relayed.values():
+            if relayed.queued and not relayed.verifying:
+                to_verify += relayed.queued
+                relayed.verifying, relayed.queued = set(relayed.queued), ()
+        return to_verify
 
-    def _was_told(self, signed: Signed) -> bool:
-        """Return True if a peer had shown this checked signature. Then its next ones may follow."""
-        tellers = [teller for teller, told in self._told.items() if signed in told.checking]
-        for teller in tellers:
-            told = self._told[teller]
-            told.checking.remove(signed)
-            if not told.checking and not told.next:
-                del self._told[teller]
-        return bool(tellers)
+    def _finish_relayed(self, signed: NodeSignature) -> bool:
+        """Mark a signature as no longer being verified. Returns True if a peer had relayed it."""
+        peers = [peer for peer, relayed in self._relayed.items() if signed in relayed.verifying]
+        for peer in peers:
+            relayed = self._relayed[peer]
+            relayed.verifying.remove(signed)
+            if not relayed.verifying and not relayed.queued:
+                del self._relayed[peer]
+        return bool(peers)
 
-    def checked(self, node_id: NodeId, signed: SignedCheckpoint, *, valid: bool) -> list[Alarm]:
-        """Take a job's result. Returns alarms, whose evidence goes into the next batch."""
+    def on_verified(self, node_id: NodeId, signed: SignedCheckpoint, *, valid: bool) -> list[Alarm]:
+        """Handle a verification result, and return alarms for any evidence that was stored."""
         height = Height(signed.height)
-        if self._was_told((node_id, signed)) and valid:
-            self._received(node_id, signed)
+        if self._finish_relayed((node_id, signed)) and valid:
+            self._receive_signature(node_id, signed)
         alarms: list[Alarm] = []
-        for kept in (self._claims, self._contrary):
-            claim = kept.get(node_id, {}).get(height)
-            if claim is None or claim.signed != signed or claim.valid:
+        for table in (self._signatures, self._conflicting):
+            tracked = table.get(node_id, {}).get(height)
+            if tracked is None or tracked.signed != signed or tracked.valid:
                 continue
             if not valid:
                 self._forgers.add(node_id)
-                del kept[node_id][height]
+                del table[node_id][height]
                 continue
-            claim.valid = True
-            if kept is self._contrary:
-                alarms = self._accuse(node_id, signed)
+            tracked.valid = True
+            if table is self._conflicting:
+                alarms = self._record_conflict(node_id, signed)
         return alarms
 
     # Evidence.
 
-    def _accuse(self, node_id: NodeId, theirs: SignedCheckpoint) -> list[Alarm]:
-        """Keep a node's valid signature on another content than this node executed (rule 5)."""
-        ours = self._own_checkpoint(theirs.height)
-        assert ours is not None, "only executed blocks are contradicted"
-        text = self._text(theirs)
-        claim = self._claims.get(node_id, {}).get(Height(theirs.height))
-        own = claim.signed if claim is not None and claim.valid else None
-        own = own or self._certified_by(node_id, ours)
-        found: evidence.Evidence = (
-            evidence.SignedOther(node_id, text, ours.body())
-            if own is None
-            else evidence.SignedTwice(node_id, self._text(own), text)
+    def _record_conflict(self, node_id: NodeId, conflicting: SignedCheckpoint) -> list[Alarm]:
+        """Store a valid signature that conflicts with local execution as evidence (rule 5)."""
+        local = self._local_checkpoint(conflicting.height)
+        assert local is not None, "only executed blocks can conflict"
+        text = self._signed_text(conflicting)
+        tracked = self._signatures.get(node_id, {}).get(Height(conflicting.height))
+        matching = tracked.signed if tracked is not None and tracked.valid else None
+        matching = matching or self._signature_in_certificate(node_id, local)
+        proof: evidence.Evidence = (
+            evidence.SignedOther(node_id, text, local.body())
+            if matching is None
+            else evidence.SignedTwice(node_id, self._signed_text(matching), text)
         )
-        kept = [self._evidence.keep(found)]
-        certificate = self._contradicting(theirs.checkpoint(self._ledger_id))
-        if certificate is not None and not self.contradicted:
-            kept.append(self.contradicts(certificate, ours, ()))
-        return [alarm for alarm in kept if alarm is not None]
+        alarms = [self._evidence.add(proof)]
+        certificate = self._conflicting_certificate(conflicting.checkpoint(self._ledger_id))
+        if certificate is not None and not self.is_contradicted:
+            alarms.append(self.record_contradiction(certificate, local, ()))
+        return [alarm for alarm in alarms if alarm is not None]
 
-    def _contradicting(self, theirs: Checkpoint) -> Certificate | None:
-        """Return a certificate of other content than this node executed, or None (rule 5).
+    def _conflicting_certificate(self, conflicting: Checkpoint) -> Certificate | None:
+        """Return a certificate for a conflicting checkpoint, or None if there is none (rule 5).
 
-        The voters in force before the block of that height in this ledger judge it, and those of
-        the newest certificate if that is later. Voters that have left since cannot end this node.
+        It needs a quorum of the voters in force before that height in this ledger, and of those at
+        the latest certificate if that is later. Former voters therefore cannot stop this node.
         """
-        before = Height(theirs.height - 1)
+        before = Height(conflicting.height - 1)
         required = self._chain.voters_at(before).sets()
-        present = self._chain.voters_at(max(before, self.certified_height)).sets()
+        current = self._chain.voters_at(max(before, self.certified_height)).sets()
         signers = {
-            node_id: claim.signed
-            for node_id, claims in sorted(self._contrary.items())
-            for claim in claims.values()
-            if claim.valid is True and claim.signed.checkpoint(self._ledger_id) == theirs
+            node_id: tracked.signed
+            for node_id, by_height in sorted(self._conflicting.items())
+            for tracked in by_height.values()
+            if tracked.valid is True and tracked.signed.checkpoint(self._ledger_id) == conflicting
         }
-        if not self._suffice((*required, *present), signers):
+        if not self._is_quorum((*required, *current), signers):
             return None
         return Certificate.of(
-            theirs,
+            conflicting,
             [
                 Cosignature(node_id, signed.timestamp_s, signed.signature)
                 for node_id, signed in signers.items()
@@ -486,44 +507,48 @@ class Cosigner:
             ],
         )
 
-    def contradicts(
-        self, certificate: Certificate, ours: Checkpoint, path: tuple[bytes, ...]
+    def record_contradiction(
+        self, certificate: Certificate, local: Checkpoint, path: tuple[bytes, ...]
     ) -> Alarm | None:
-        """Store a valid certificate that contradicts this ledger as evidence. Returns the alarm."""
-        self.contradicted = True
-        own = None if self.certificate is None else self.certificate.to_bytes()
-        return self._evidence.keep(
-            evidence.CertifiedOther(certificate.to_bytes(), ours.body(), path, own)
+        """Store a valid certificate that contradicts this ledger as evidence. Returns its alarm."""
+        self.is_contradicted = True
+        local_certificate = None if self.certificate is None else self.certificate.to_bytes()
+        return self._evidence.add(
+            evidence.CertifiedOther(certificate.to_bytes(), local.body(), path, local_certificate)
         )
 
-    def keep(self, found: evidence.Evidence) -> Alarm | None:
-        """Store evidence that was found elsewhere. Returns its alarm, if any."""
-        return self._evidence.keep(found)
+    def add_evidence(self, proof: evidence.Evidence) -> Alarm | None:
+        """Store evidence that was found elsewhere, and return its alarm, if any."""
+        return self._evidence.add(proof)
 
-    def _certified_by(self, node_id: NodeId, ours: Checkpoint) -> SignedCheckpoint | None:
-        """Return the node's signature on `ours` from the stored certificate, or None."""
-        value = self._buffer.get(store_keys.certificate_key(Height(ours.height)))
+    def _signature_in_certificate(
+        self, node_id: NodeId, local: Checkpoint
+    ) -> SignedCheckpoint | None:
+        """Return the node's signature on `local` from the stored certificate, or None."""
+        value = self._buffer.get(store_keys.certificate_key(Height(local.height)))
         if value is None:
             return None
         for entry in parse_certificate(value).signers:
             if entry.node_id == node_id:
                 return SignedCheckpoint(
-                    ours.height, ours.tree_size, ours.root, entry.timestamp_s, entry.signature
+                    local.height, local.tree_size, local.root, entry.timestamp_s, entry.signature
                 )
         return None
 
-    def _text(self, signed: SignedCheckpoint) -> evidence.SignedText:
+    def _signed_text(self, signed: SignedCheckpoint) -> evidence.SignedText:
         text = signed.checkpoint(self._ledger_id).body()
         return evidence.SignedText(text, signed.timestamp_s, signed.signature)
 
-    def _own_checkpoint(self, height: int) -> Checkpoint | None:
-        return self._recent.get(Height(height)) or self._chain.checkpoint_at(Height(height))
+    def _local_checkpoint(self, height: int) -> Checkpoint | None:
+        return self._checkpoint_cache.get(Height(height)) or self._chain.checkpoint_at(
+            Height(height)
+        )
 
-    # Signatures that peers show, and are shown.
+    # Proofs of a node's progress.
 
-    def newest_of(self, peer: NodeId) -> SignedCheckpoint | None:
-        """Return a node's highest signature, sent by itself or in the newest certificate."""
-        sent = self._newest.get(peer)
+    def latest_signature(self, peer: NodeId) -> SignedCheckpoint | None:
+        """Return a peer's highest signature, sent directly or found in the latest certificate."""
+        sent = self._latest_by_peer.get(peer)
         certificate = self.certificate
         if certificate is not None and (sent is None or sent.height < certificate.height):
             for entry in certificate.signers:
@@ -537,94 +562,98 @@ class Cosigner:
                     )
         return sent
 
-    def remember(self, signatures: Mapping[NodeId, SignedCheckpoint]) -> None:
-        """Take the newest signatures of others from the store, at start."""
-        self._newest.update(signatures)
+    def restore_peer_signatures(self, signatures: Mapping[NodeId, SignedCheckpoint]) -> None:
+        """Restore the peers' latest signatures from the store at startup."""
+        self._latest_by_peer.update(signatures)
 
     def has_signed(self, node_id: NodeId, *, since: int) -> bool:
         """Return True if the node signed this ledger's checkpoint at `since` or later."""
         if node_id == self._node_id:
             return self.signed_height >= since
-        shown = self.newest_of(node_id)
-        if shown is None or shown.height < since:
+        latest = self.latest_signature(node_id)
+        if latest is None or latest.height < since:
             return False
-        checkpoint = shown.checkpoint(self._ledger_id)
-        if checkpoint != self._own_checkpoint(shown.height):
+        checkpoint = latest.checkpoint(self._ledger_id)
+        if checkpoint != self._local_checkpoint(latest.height):
             return False
-        message = cosignature_message(checkpoint, shown.timestamp_s)
-        return self._outside.check(node_id, message, shown.signature)
+        message = cosignature_message(checkpoint, latest.timestamp_s)
+        return self._environment.verify_signature(node_id, message, latest.signature)
 
-    def proves_more(self, signed: SignedCheckpoint) -> bool:
-        """Return True if this is this node's signature, above all that it knows to have made.
+    def proves_rollback(self, signed: SignedCheckpoint) -> bool:
+        """Return True if this is this node's own signature above its `signed_height`.
 
-        Then its store went backwards.
+        Such a signature proves that the store was rolled back.
         """
         if signed.height <= self.signed_height:
             return False
         message = cosignature_message(signed.checkpoint(self._ledger_id), signed.timestamp_s)
-        return self._outside.check(self._node_id, message, signed.signature)
+        return self._environment.verify_signature(self._node_id, message, signed.signature)
 
     # Certificates.
 
     def certify(self) -> Certificate | None:
-        """Make and keep the certificate of the newest block that can have one, or return None."""
-        height = self._newest_with_enough(checked_only=True)
+        """Assemble and store the certificate of the latest certifiable block, or return None."""
+        height = self._latest_quorum_height(verified_only=True)
         if height is None:
             return None
         certificate = Certificate.of(
-            self._executed[height].checkpoint,
+            self._uncertified[height].checkpoint,
             [
-                Cosignature(node_id, claim.signed.timestamp_s, claim.signed.signature)
-                for node_id, claim in self._on(height)
-                if claim.valid
+                Cosignature(node_id, tracked.signed.timestamp_s, tracked.signed.signature)
+                for node_id, tracked in self._signatures_at(height)
+                if tracked.valid
             ],
         )
-        self._keep(certificate)
+        self._store_certificate(certificate)
         return certificate
 
-    def _newest_with_enough(
-        self, *, checked_only: bool, distrusted: Container[NodeId] = ()
+    def _latest_quorum_height(
+        self, *, verified_only: bool, distrusted: Container[NodeId] = ()
     ) -> Height | None:
-        """Return the newest height with enough signatures for a certificate, or None.
+        """Return the latest height with enough signatures for a certificate, or None.
 
-        checked_only: count only valid signatures, not those yet to be checked. distrusted: nodes of
-        which only valid ones count. A liar's newest one would hide valid ones on other blocks.
+        Args:
+            verified_only: Ignore signatures that are not verified yet.
+            distrusted: Nodes whose unverified signatures are always ignored. A Byzantine node's
+                latest signature could otherwise mask valid ones on other blocks.
         """
         barrier = self.uncertified_change()
-        for height in reversed(self._executed):
+        for height in reversed(self._uncertified):
             if barrier is None or height <= barrier:
                 signers = [
                     node_id
-                    for node_id, claims in self._claims.items()
-                    if height in claims
-                    and (claims[height].valid or not (checked_only or node_id in distrusted))
+                    for node_id, by_height in self._signatures.items()
+                    if height in by_height
+                    and (by_height[height].valid or not (verified_only or node_id in distrusted))
                 ]
-                if self._suffice(self._executed[height].required, signers):
+                if self._is_quorum(self._uncertified[height].required_sets, signers):
                     return height
         return None
 
-    def _suffice(self, required: Sequence[Sequence[NodeId]], signers: Iterable[NodeId]) -> bool:
-        """Return True if these signers make a certificate (rule 2)."""
+    def _is_quorum(self, required: Sequence[Sequence[NodeId]], signers: Iterable[NodeId]) -> bool:
+        """Return True if the signers form a quorum of every required voter set (rule 2)."""
         present = frozenset(signers)
         for voters in required:
-            needed = signatures_needed(len(voters), lying_voters=self._lying_voters)
+            needed = signatures_needed(len(voters), byzantine_voters=self._byzantine_voters)
             if len(present.intersection(voters)) < needed:
                 return False
         return True
 
-    def _on(self, height: Height) -> list[tuple[NodeId, _Claim]]:
+    def _signatures_at(self, height: Height) -> list[tuple[NodeId, _Signature]]:
         """Return the voters' signatures on an executed block, sorted by signer."""
-        voting = frozenset().union(*self._executed[height].required)
-        signers = sorted(voting.intersection(self._claims))
+        voting = frozenset().union(*self._uncertified[height].required_sets)
+        signers = sorted(voting.intersection(self._signatures))
         return [
-            (node, self._claims[node][height]) for node in signers if height in self._claims[node]
+            (node, self._signatures[node][height])
+            for node in signers
+            if height in self._signatures[node]
         ]
 
     def adopt(self, certificate: Certificate) -> bool:
-        """Take a checked certificate that came with blocks. Returns True if it is the newest.
+        """Adopt a verified certificate from block sync. Returns True if it becomes the latest.
 
-        The voters in force here have judged it. If their change is not certified, a lying leader
-        may have chosen them. Then the signatures wait until the change is certified (rule 3).
+        It was validated against the voters in force here. If their voter change is uncertified, a
+        Byzantine leader may have chosen them, so the signatures wait for that change (rule 3).
         """
         change = self.uncertified_change()
         if certificate.height <= self.certified_height:
@@ -632,89 +661,103 @@ class Cosigner:
         if change is not None and change < certificate.height:
             signers = [entry.node_id for entry in certificate.signers]
             for node_id, signed in signatures_in(certificate, signers):
-                self._received(node_id, signed)
+                self._receive_signature(node_id, signed)
             return False
-        self._keep(certificate)
+        self._store_certificate(certificate)
         return True
 
-    def _keep(self, certificate: Certificate) -> None:
-        """Make a certificate the newest, and store it.
+    def _store_certificate(self, certificate: Certificate) -> None:
+        """Make a certificate the latest and store it.
 
-        That of a change of voters causes a batch, because later steps rest on it.
+        The certificate of a voter change triggers a batch, because later actions depend on it.
         """
         height, previous = Height(certificate.height), self.certificate
         self._advance(certificate)
         if (
             previous is not None
-            and previous.ledger_id == certificate.ledger_id  # a continued ledger keeps its last one
+            and previous.ledger_id == certificate.ledger_id  # a predecessor's last one stays
             and is_same_day(previous, certificate)
             and not self._chain.changes_voters(Height(previous.height))
         ):
-            self._buffer.delete_later(store_keys.certificate_key(Height(previous.height)))
-        put = self._buffer.put if self._chain.changes_voters(height) else self._buffer.put_later
+            self._buffer.delete_lazily(store_keys.certificate_key(Height(previous.height)))
+        put = self._buffer.put if self._chain.changes_voters(height) else self._buffer.put_lazily
         put(store_keys.certificate_key(height), certificate.to_bytes())
-        for signed in range(self._signatures_from, min(height, self.signed_height) + 1):
-            self._buffer.delete_later(store_keys.own_signature_key(Height(signed)))
-        self._signatures_from = height + 1
+        for covered_height in range(self._first_stored_height, min(height, self.signed_height) + 1):
+            self._buffer.delete_lazily(store_keys.own_signature_key(Height(covered_height)))
+        self._first_stored_height = height + 1
 
     def _advance(self, certificate: Certificate) -> None:
-        """Make a checked certificate the newest. It covers all signatures up to its height."""
+        """Make a verified certificate the latest, and drop the signatures that it covers."""
         height = Height(certificate.height)
         self.certificate = certificate
         self.certified_height = height
-        self._executed = {at: block for at, block in self._executed.items() if at > height}
-        for node_id, claims in self._claims.items():
-            self._claims[node_id] = {at: claim for at, claim in claims.items() if at > height}
-        self._changes = [at for at in self._changes if at > height]
+        self._uncertified = {
+            block_height: block
+            for block_height, block in self._uncertified.items()
+            if block_height > height
+        }
+        for node_id, by_height in self._signatures.items():
+            self._signatures[node_id] = {
+                block_height: tracked
+                for block_height, tracked in by_height.items()
+                if block_height > height
+            }
+        self._voter_changes = [
+            block_height for block_height in self._voter_changes if block_height > height
+        ]
 
     def uncertified_change(self) -> Height | None:
-        """Return the first executed change of voters that is not certified, or None.
+        """Return the height of the first executed but uncertified voter change, or None.
 
         Nothing above it can be certified (rule 3).
         """
-        return self._changes[0] if self._changes else None
+        return self._voter_changes[0] if self._voter_changes else None
 
-    # The start.
+    # Startup.
 
     def _load(self) -> int:
-        """Restore the newest certificate and own signatures. Returns the highest signed height."""
-        newest = next(iter(self._scan(store_keys.CERTIFICATE, reverse=True)), None)
-        if newest is not None:
-            self._advance(parse_certificate(newest[1]))
-        self._signatures_from = self.certified_height + 1
+        """Restore the latest certificate and own signatures. Returns the highest signed height."""
+        latest = next(iter(self._scan(store_keys.CERTIFICATE, reverse=True)), None)
+        if latest is not None:
+            self._advance(parse_certificate(latest[1]))
+        self._first_stored_height = self.certified_height + 1
         signed = {
             signature.height: signature
             for _, value in self._scan(store_keys.OWN_SIGNATURE)
             for signature in [SIGNED_CHECKPOINT.decode(value)]
         }
-        first = max(self.certified_height + 1, self._chain.begins)
-        last = self._chain.unchanged_above
-        changes = {at for at in range(first, last + 1) if self._chain.changes_voters(Height(at))}
-        for at in sorted({*changes, *signed, self._chain.tip.height}):
-            if first <= at <= self._chain.tip.height:  # its signatures may be above its last block
-                self._restore(Height(at), signed.get(Height(at)))
+        first = max(self.certified_height + 1, self._chain.snapshot_height)
+        last = self._chain.voter_change_height
+        changes = {
+            height
+            for height in range(first, last + 1)
+            if self._chain.changes_voters(Height(height))
+        }
+        for height in sorted({*changes, *signed, self._chain.tip.height}):
+            if first <= height <= self._chain.tip.height:  # own signatures may be above the tip
+                self._restore(Height(height), signed.get(Height(height)))
         mark = self._buffer.get(store_keys.SIGNED_MARK)
         return 0 if mark is None else store_keys.read_number(mark)
 
     def _restore(self, height: Height, signed: SignedCheckpoint | None) -> None:
         before = self._chain.voters_at(Height(height - 1))
         after = self._chain.voters_at(height)
-        changes = before != after
+        changes_voters = before != after
         required = required_sets(before, after)
         checkpoint = self._chain.checkpoint_at(height)
         assert checkpoint is not None, "the height is not above the tip"
-        self._gather_for(Uncertified(checkpoint, required, changes))
+        self._start_collecting(UncertifiedBlock(checkpoint, required, changes_voters))
         if signed is not None:
-            self._claim(self._node_id, signed).valid = True
+            self._add_signature(self._node_id, signed).valid = True
 
     def _scan(self, prefix: bytes, *, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        return self._outside.store.scan(prefix, bytes([prefix[0] + 1]), reverse=reverse)
+        return self._environment.store.scan(prefix, bytes([prefix[0] + 1]), reverse=reverse)
 
 
 def signatures_in(
     certificate: Certificate, members: Sequence[NodeId]
 ) -> list[tuple[NodeId, SignedCheckpoint]]:
-    """Return the members' signatures in a certificate, one of each."""
+    """Return the members' signatures in a certificate, one per member."""
     height, size, root = certificate.height, certificate.tree_size, certificate.root
     signed = {
         entry.node_id: SignedCheckpoint(height, size, root, entry.timestamp_s, entry.signature)
@@ -723,6 +766,6 @@ def signatures_in(
     return [(node_id, signed[node_id]) for node_id in members if node_id in signed]
 
 
-def _parts(signatures: Sequence[SignedCheckpoint]) -> Iterator[Cosignatures]:
+def _split_into_messages(signatures: Sequence[SignedCheckpoint]) -> Iterator[Cosignatures]:
     for start in range(0, len(signatures), COSIGNATURES_MAX):
         yield Cosignatures(tuple(signatures[start : start + COSIGNATURES_MAX]))

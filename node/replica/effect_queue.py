@@ -1,4 +1,14 @@
-"""Holds back effects until the writes that they depend on are durable."""
+"""Holds back the replica's effects until the writes that they depend on are durable.
+
+    emit ──────────────────────────────────────────────────────────────────────> runtime
+    emit_when_durable ──> pending ── batch started ──> in flight ── persisted ──> runtime
+
+A certificate is reported as soon as it is assembled, provided that its block and this node's own
+signature in it are durable. The certificate itself is written with the next batch. It can be
+reassembled after any crash, because every signer persists its signature before sending it. The
+certificate of a voter change is reported only after that batch, because this node's later actions
+depend on it.
+"""
 
 from collections import deque
 from collections.abc import Iterable
@@ -11,10 +21,12 @@ from node.replica.ports import Batch, Certified, Effect, Executed, Persist
 
 
 class DurableProgress(msgspec.Struct, frozen=True):
-    """The progress that a batch brings to the store.
+    """How far the store has advanced once a batch is durable.
 
-    height: the last block. signed_height: the last one that this node signed. certificate: the
-    newest.
+    Attributes:
+        height: Height of the last block.
+        signed_height: Height of the last block that this node signed.
+        certificate: The latest certificate.
     """
 
     height: int
@@ -23,104 +35,112 @@ class DurableProgress(msgspec.Struct, frozen=True):
 
 
 class EffectQueue:
-    """Effects for the shell, and the store's progress.
+    """Queues effects for the runtime, in order, and tracks the store's progress.
 
-    durable: progress of the store. shown: the newest reported certificate; its block is durable.
-    Invariant: certificates in `_assembled` are newer than `shown`. Each has two flags: does it wait
-    until it is durable, and has this node signed it?
+    Invariant: the certificates in `_assembled` are newer than `reported_certificate`. Each is
+    stored with the two flags of `report_certificate`.
+
+    Attributes:
+        durable: The store's current progress.
+        reported_certificate: The latest certificate reported. Its block is durable.
     """
 
     __slots__ = (
         "_assembled",
-        "_effects",
-        "_flying",
-        "_flying_to",
-        "_gathering",
+        "_in_flight",
+        "_in_flight_progress",
+        "_pending",
+        "_ready",
         "durable",
-        "shown",
+        "reported_certificate",
     )
 
-    def __init__(self, reached: DurableProgress) -> None:
-        self.durable = reached
-        self.shown = reached.certificate
-        self._flying_to = reached
-        self._effects: list[Effect] = []
-        self._gathering: list[Effect] = []
-        self._flying: list[Effect] = []
+    def __init__(self, progress: DurableProgress) -> None:
+        self.durable = progress
+        self.reported_certificate = progress.certificate
+        self._in_flight_progress = progress
+        self._ready: list[Effect] = []
+        self._pending: list[Effect] = []
+        self._in_flight: list[Effect] = []
         self._assembled: deque[tuple[Certificate, bool, bool]] = deque()
 
     @property
-    def gathers(self) -> bool:
-        """True if an effect waits for the next batch."""
-        return bool(self._gathering)
+    def has_pending(self) -> bool:
+        """True if an effect is waiting for the next batch."""
+        return bool(self._pending)
 
     @property
-    def waits(self) -> bool:
-        """True if an effect waits to be handed out, now or later."""
-        return bool(self._effects or self._gathering)
+    def has_effects(self) -> bool:
+        """True if an effect is ready or waiting for the next batch."""
+        return bool(self._ready or self._pending)
 
-    def now(self, effect: Effect) -> None:
-        """Hand out an effect that depends only on durable data."""
-        self._effects.append(effect)
+    def emit(self, effect: Effect) -> None:
+        """Emit an effect that depends only on durable data."""
+        self._ready.append(effect)
 
-    def all_now(self, effects: Iterable[Effect]) -> None:
-        """Hand out several effects as `now` does."""
-        self._effects += effects
+    def emit_all(self, effects: Iterable[Effect]) -> None:
+        """Emit several effects, like `emit`."""
+        self._ready += effects
 
-    def later(self, effect: Effect) -> None:
-        """Hand out an effect once the next batch is durable."""
-        self._gathering.append(effect)
+    def emit_when_durable(self, effect: Effect) -> None:
+        """Emit an effect once the next batch is durable."""
+        self._pending.append(effect)
 
-    def certified(self, certificate: Certificate, *, waits: bool, signed: bool = False) -> None:
+    def report_certificate(
+        self, certificate: Certificate, *, must_be_durable: bool, has_own_signature: bool = False
+    ) -> None:
         """Report a newly assembled certificate.
 
-        waits: only once it is durable itself. signed: it holds this node's signature, which may not
-        be durable yet.
+        Args:
+            must_be_durable: Report it only once the certificate itself is durable.
+            has_own_signature: It contains this node's signature, which may not be durable yet.
         """
-        self._assembled.append((certificate, waits, signed))
-        self._tell()
+        self._assembled.append((certificate, must_be_durable, has_own_signature))
+        self._emit_certified()
 
-    def taken(self, batch: Batch, reached: DurableProgress) -> None:
-        """Hand out a batch to write. All effects that gathered wait for it."""
-        self._flying, self._gathering = self._gathering, []
-        self._flying_to = reached
-        self._effects.append(Persist(batch))
+    def start_batch(self, batch: Batch, progress: DurableProgress) -> None:
+        """Emit a batch to be written. All pending effects now wait for this batch."""
+        self._in_flight, self._pending = self._pending, []
+        self._in_flight_progress = progress
+        self._ready.append(Persist(batch))
 
-    def landed(self) -> None:
-        """Hand out the effects that waited for the batch, now durable."""
+    def on_persisted(self) -> None:
+        """Emit the effects that waited for the batch, which is now durable."""
         first = Height(self.durable.height + 1)
-        self.durable = self._flying_to
+        self.durable = self._in_flight_progress
         if self.durable.height >= first:
-            self._effects.append(Executed(first, Height(self.durable.height)))
-        self._effects += self._flying
-        self._flying = []
-        self._tell()
-        kept = self.durable.certificate
-        if kept is not None and (self.shown is None or self.shown.height < kept.height):
-            self.shown = kept
+            self._ready.append(Executed(first, Height(self.durable.height)))
+        self._ready += self._in_flight
+        self._in_flight = []
+        self._emit_certified()
+        stored = self.durable.certificate
+        if stored is not None and (
+            self.reported_certificate is None or self.reported_certificate.height < stored.height
+        ):
+            self.reported_certificate = stored
 
-    def release(self) -> bool:
-        """Hand out waiting effects if nothing is left to write. Returns True if there were any."""
-        waiting, self._gathering = self._gathering, []
-        self._effects += waiting
-        return bool(waiting)
+    def release_pending(self) -> bool:
+        """Emit the pending effects when nothing is left to write. Returns True if any existed."""
+        pending, self._pending = self._pending, []
+        self._ready += pending
+        return bool(pending)
 
-    def take(self) -> list[Effect]:
-        """Return the effects that the shell has to carry out now, each once."""
-        effects, self._effects = self._effects, []
+    def drain(self) -> list[Effect]:
+        """Remove and return the effects that the runtime must carry out now."""
+        effects, self._ready = self._ready, []
         return effects
 
-    def _tell(self) -> None:
-        newest = None
-        kept = 0 if self.durable.certificate is None else self.durable.certificate.height
+    def _emit_certified(self) -> None:
+        latest = None
+        stored_height = 0 if self.durable.certificate is None else self.durable.certificate.height
         while self._assembled:
-            certificate, waits, signed = self._assembled[0]
-            if certificate.height > (kept if waits else self.durable.height):
+            certificate, must_be_durable, has_own_signature = self._assembled[0]
+            if certificate.height > (stored_height if must_be_durable else self.durable.height):
                 break
-            if signed and certificate.height > self.durable.signed_height:
+            if has_own_signature and certificate.height > self.durable.signed_height:
                 break
-            newest = certificate
+            latest = certificate
             self._assembled.popleft()
-        if newest is not None:
-            self.shown = newest
-            self._effects.append(Certified(Height(newest.height)))
+        if latest is not None:
+            self.reported_certificate = latest
+            self._ready.append(Certified(Height(latest.height)))

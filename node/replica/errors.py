@@ -1,57 +1,58 @@
-"""Errors that end a replica. Each says what to do now."""
+"""Fatal errors of a replica, each with a remedy for the operator."""
 
-ADMISSION = (
-    "Send its enrolment file to another member, who proposes the node. Then the departments vote."
+ADMISSION_REMEDY = (
+    "Send its enrolment file to another member, who proposes the node for a governance vote."
 )
-"""The rest of a remedy that makes a new node."""
+"""The final steps of any remedy that creates a new node."""
 
 
 class NodeError(Exception):
-    """The base class. The text says what is wrong, `remedy` what to do."""
+    """Base class. The message states what is wrong, and `remedy` what to do about it."""
 
     remedy = "See the node's log."
 
-    def __init__(self, text: str, *, remedy: str | None = None) -> None:
-        super().__init__(text)
+    def __init__(self, message: str, *, remedy: str | None = None) -> None:
+        super().__init__(message)
         if remedy is not None:
             self.remedy = remedy
 
 
 class StoreCorrupt(NodeError):
-    """A store that does not hold what was written. The node stops and repairs nothing silently."""
+    """The store does not contain what was written. The node stops rather than repair silently."""
 
     remedy = (
-        "See whether the disk fails. Keep the folder as evidence: the node cannot go on with it. "
-        f"`concordat-node replace-identity --force` makes a new node. {ADMISSION}"
+        "Check the disk for failures. The node cannot continue with this directory; keep it as "
+        "evidence. Create a new node with `concordat-node replace-identity --force`. "
+        f"{ADMISSION_REMEDY}"
     )
 
 
 class StoreTooNew(NodeError):
-    """A store that a newer version of Concordat wrote. This version writes nothing into it."""
+    """A newer version of Concordat wrote the store. This version does not write to it."""
 
-    remedy = "Install that version again. An older one cannot take its place."
+    remedy = "Reinstall that version. Downgrading is not supported."
 
-    def __init__(self, layout: int, *, known: int) -> None:
+    def __init__(self, layout: int, *, supported: int) -> None:
         super().__init__(
-            f"a newer version of Concordat wrote this node's store: layout {layout}, and this "
-            f"version knows {known}"
+            f"a newer version of Concordat wrote this node's store: it has layout {layout}, and "
+            f"this version supports {supported}"
         )
 
 
 class StateSyncDiverged(NodeError):
-    """A certificate contradicts a node that joined by state and has yet to see the older blocks.
+    """A certificate contradicts a node that used state sync and has not finished its backfill.
 
-    A member has used a nonce again from before the last day. The node has signed nothing so far, so
-    `node.server` lets it execute every block from genesis instead.
+    A member has reused a nonce that is older than the last day. The node has not signed anything
+    yet, so `node.server` recovers by executing every block from genesis.
     """
 
-    remedy = "Start the node again. Its key is as good as before."
+    remedy = "Restart the node. Its key is still usable."
 
 
 class LedgerDiverged(NodeError):
-    """A certified block that has another result on this node. The node keeps nothing of it."""
+    """A certified block produced a different result on this node, which discards it."""
 
     remedy = (
-        "Does this node run an older version than the others? Install theirs and start it again. "
-        "If it does not, keep the directory as evidence and compare the ledgers."
+        "If this node runs an older version than the others, install their version and restart "
+        "it. Otherwise keep the directory as evidence and compare the ledgers."
     )

@@ -1,7 +1,7 @@
-"""Storage of evidence (`ledger.evidence`), durable with the next batch and limited for each node.
+"""Stores evidence of misbehaviour (`ledger.evidence`), which is durable with the next batch.
 
-One proof is enough, so a node keeps only a few against each other node. Nobody who lies often can
-fill the disk, or push out evidence against others.
+One proof is enough, so only a few are stored per accused node. A node that misbehaves often can
+neither fill the disk nor displace evidence against others.
 """
 
 from consensus import LogEntry as RaftEntry
@@ -15,7 +15,7 @@ from node.replica.ports import Alarm, StoreReader
 from node.replica.write_buffer import WriteBuffer
 
 EVIDENCE_PER_NODE_MAX = 4
-"""Limit of the pieces of one kind that are kept against one node."""
+"""Maximum number of stored proofs of one type against one node."""
 
 _NO_NODE = b""
 
@@ -23,47 +23,47 @@ _NO_NODE = b""
 class EvidenceLog:
     """Evidence in the store, numbered from 0."""
 
-    __slots__ = ("_buffer", "_count", "_kept")
+    __slots__ = ("_buffer", "_count", "_counts_by_accused")
 
     def __init__(self, buffer: WriteBuffer, store: StoreReader) -> None:
         """Count the stored evidence. Raises StoreCorrupt if some of it is unreadable."""
         self._buffer = buffer
         self._count = 0
-        self._kept: dict[tuple[type, NodeId], int] = {}
+        self._counts_by_accused: dict[tuple[type, NodeId], int] = {}
         for _, value in store.scan(store_keys.EVIDENCE, bytes([store_keys.EVIDENCE[0] + 1])):
             try:
-                self._counted(evidence.parse_evidence(value))
+                self._increment_counts(evidence.parse_evidence(value))
             except Malformed as error:
                 raise StoreCorrupt(f"evidence {self._count} is unreadable: {error}") from None
 
-    def keep(self, found: evidence.Evidence) -> Alarm | None:
-        """Store evidence. Returns the alarm, or None if enough of that kind is stored."""
-        accused = _accused(found)
-        if self._kept.get((type(found), accused), 0) >= EVIDENCE_PER_NODE_MAX:
+    def add(self, proof: evidence.Evidence) -> Alarm | None:
+        """Store evidence and return its alarm, or None if the limit for its type is reached."""
+        accused = _accused_node(proof)
+        if self._counts_by_accused.get((type(proof), accused), 0) >= EVIDENCE_PER_NODE_MAX:
             return None
-        data = evidence.evidence_bytes(found)
+        data = evidence.evidence_bytes(proof)
         self._buffer.put(store_keys.evidence_key(self._count), data)
-        self._counted(found)
-        return _alarm(found)
+        self._increment_counts(proof)
+        return _alarm_for(proof)
 
-    def _counted(self, found: evidence.Evidence) -> None:
-        place = (type(found), _accused(found))
-        self._kept[place] = self._kept.get(place, 0) + 1
+    def _increment_counts(self, proof: evidence.Evidence) -> None:
+        key = (type(proof), _accused_node(proof))
+        self._counts_by_accused[key] = self._counts_by_accused.get(key, 0) + 1
         self._count += 1
 
 
-def of_consensus(found: ConsensusEvidence) -> evidence.Evidence:
+def from_consensus(proof: ConsensusEvidence) -> evidence.Evidence:
     """Convert evidence from consensus to its stored form."""
-    kept = _proposal(found.kept, found.previous_hash_kept)
-    refused = _proposal(found.refused, found.previous_hash_refused)
-    match found:
+    retained = _signed_proposal(proof.kept, proof.previous_hash_kept)
+    refused = _signed_proposal(proof.refused, proof.previous_hash_refused)
+    match proof:
         case Equivocation():
-            return evidence.ProposedTwice(kept, refused)
+            return evidence.ProposedTwice(retained, refused)
         case ReplacementRefused():
-            return evidence.CommittedReplaced(found.sender, kept, refused)
+            return evidence.CommittedReplaced(proof.sender, retained, refused)
 
 
-def _proposal(entry: RaftEntry, previous_hash: bytes) -> evidence.SignedProposal:
+def _signed_proposal(entry: RaftEntry, previous_hash: bytes) -> evidence.SignedProposal:
     return evidence.SignedProposal(
         term=entry.term,
         index=entry.index,
@@ -74,35 +74,35 @@ def _proposal(entry: RaftEntry, previous_hash: bytes) -> evidence.SignedProposal
     )
 
 
-def _accused(found: evidence.Evidence) -> NodeId:
-    match found:
+def _accused_node(proof: evidence.Evidence) -> NodeId:
+    match proof:
         case evidence.ProposedTwice():
-            return found.refused.proposer
+            return proof.refused.proposer
         case evidence.CommittedReplaced():
-            return found.sender
+            return proof.sender
         case evidence.SignedTwice() | evidence.SignedOther():
-            return found.node_id
+            return proof.node_id
         case evidence.CertifiedOther():
             return _NO_NODE
 
 
-def _alarm(found: evidence.Evidence) -> Alarm:
-    name = _accused(found).hex()[:16]
-    match found:
+def _alarm_for(proof: evidence.Evidence) -> Alarm:
+    name = _accused_node(proof).hex()[:16]
+    match proof:
         case evidence.ProposedTwice():
-            index = found.refused.index
+            index = proof.refused.index
             detail = (
-                f"node {name}… signed two logs in one term that part at or before index {index}"
+                f"node {name}… signed two logs in one term that diverge at or before index {index}"
             )
         case evidence.CommittedReplaced():
             detail = (
-                f"the log of leader {name}… lacks the entry committed here at index "
-                f"{found.kept.index}: a voter lied, perhaps another one"
+                f"the log of leader {name}… is missing the entry committed here at index "
+                f"{proof.kept.index}: some voter is Byzantine, not necessarily the leader"
             )
         case evidence.SignedTwice():
-            detail = f"node {name}… signed two checkpoints of one height"
+            detail = f"node {name}… signed two checkpoints at the same height"
         case evidence.SignedOther():
-            detail = f"node {name}… signed another block than this node executed"
+            detail = f"node {name}… signed a different block than this node executed"
         case evidence.CertifiedOther():
             detail = "a certificate contradicts this node's ledger"
-    return Alarm(type(found).__name__, detail)
+    return Alarm(type(proof).__name__, detail)

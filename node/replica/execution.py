@@ -1,7 +1,8 @@
-"""Execution of what is committed: entries of the Raft log, or blocks that a certificate proves.
+"""Applies committed Raft entries and certified blocks to the chain, and tracks membership.
 
-Both lead to the same block. After an entry, the replica reports it to consensus as applied. After
-proved blocks, it installs the position of the last one. Changes of membership take effect at once.
+Both inputs produce the same block. An executed entry is reported to Raft as applied. After blocks
+from block sync, the position of the last one is installed in Raft. Membership changes take effect
+immediately.
 """
 
 from collections import deque
@@ -9,8 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 
 from consensus import Configuration, EntryPoint, LogEntry, Logged, Raft
-from contracts.consortium import departing_nodes, nodes, step_between
-from contracts.consortium import node as state_of
+from contracts.consortium import config_change_between, get_active_nodes, get_departing_nodes
+from contracts.consortium import get_node as state_of
 from contracts.state import DEPARTING_NODES, NODES
 from contracts.state_machine import Candidate
 from ledger.blocks import Entry, VoterSets, parse_entry
@@ -18,71 +19,80 @@ from ledger.checkpoints import Certificate
 from ledger.errors import Malformed
 from ledger.types import Height, NodeId
 from node.replica import ports
-from node.replica.block_sync import BlockSync, ProvedBlock
-from node.replica.chain import Appended, Chain
+from node.replica.block_sync import BlockSync, VerifiedBlock
+from node.replica.chain import AppendedBlock, Chain
 from node.replica.cosigning import Cosigner
 from node.replica.errors import LedgerDiverged
 from node.replica.mempool import Mempool
 from node.replica.write_buffer import WriteBuffer
 
-# Membership follows the executed blocks. A node that left is still served for a while.
-#
-# A retired node goes on until the block that removes it from the voters is certified. Then it
-# stops, and its key is spent. Its peers serve it until it shows them a certificate of that block or
-# a later one. Only that proves that it knows that it has left, whatever messages were lost. A node
-# that never shows one is refused after DEPARTING_BLOCKS_MAX blocks.
-
 DEPARTING_BLOCKS_MAX = 1_000
-"""Certified blocks after a node's departure beyond which its peers refuse it."""
+"""Certified blocks after a node's removal at which its peers refuse it in any case."""
 
 
 class Membership:
-    """The nodes that take part. members: every node that may connect, this one included; sorted."""
+    """The nodes that participate, as of the executed blocks.
 
-    __slots__ = ("_chain", "_cosigning", "_left", "_node_id", "_refused", "_shown", "members")
+    A retired node keeps running until the block that removes it from the voters is certified. Then
+    it stops, and its key is disabled. Its peers serve it until it sends them a certificate of that
+    block or a later one, which is the only proof that it knows of its removal even if messages were
+    lost. A node that never sends one is refused after DEPARTING_BLOCKS_MAX blocks.
 
-    def __init__(self, node_id: NodeId, chain: Chain, cosigning: Cosigner) -> None:
+    Attributes:
+        members: Every node that may connect, including this one, sorted.
+    """
+
+    __slots__ = (
+        "_announced_heights",
+        "_chain",
+        "_cosigner",
+        "_node_id",
+        "_refused",
+        "_removal_heights",
+        "members",
+    )
+
+    def __init__(self, node_id: NodeId, chain: Chain, cosigner: Cosigner) -> None:
         self._node_id = node_id
         self._chain = chain
-        self._cosigning = cosigning
-        self._left: dict[NodeId, Height] = {}
+        self._cosigner = cosigner
+        self._removal_heights: dict[NodeId, Height] = {}
         self._refused: set[NodeId] = set()
-        self._shown: dict[NodeId, int] = {}
+        self._announced_heights: dict[NodeId, int] = {}
         self.members: tuple[NodeId, ...] = ()
-        self._review()
+        self._update_members()
 
-    def executed(self, appended: Appended) -> bool:
+    def on_executed(self, appended: AppendedBlock) -> bool:
         """Update the members after a block. Returns True if they changed."""
         writes = appended.block.writes
         voters = appended.block.header.voters
         if voters == appended.voters_before and not (NODES in writes or DEPARTING_NODES in writes):
             return False
-        self._review()
+        self._update_members()
         return True
 
-    def shown(self, node: NodeId, height: int) -> None:
-        """Record that a member sent a certificate of that height: it may know that it has left.
+    def on_certificate_announced(self, node: NodeId, height: int) -> None:
+        """Record that a member sent a certificate at `height`, so it may know of its removal.
 
-        The certificate may be ahead of this node's execution. A leaving node sends it once and is
-        gone.
+        The certificate may be ahead of local execution. A departing node sends it only once.
         """
-        self._shown[node] = max(height, self._shown.get(node, 0))
+        self._announced_heights[node] = max(height, self._announced_heights.get(node, 0))
 
-    def certified(self) -> bool:
-        """Refuse nodes whose departure is complete. Returns True if there are new ones."""
-        done = [node for node in sorted(self._left) if self._has_all(node)]
-        for node in done:
-            del self._left[node]
-            self._shown.pop(node, None)
+    def on_certified(self) -> bool:
+        """Refuse nodes whose departure is now complete. Returns True if there were any."""
+        departed = [node for node in sorted(self._removal_heights) if self._has_departed(node)]
+        for node in departed:
+            del self._removal_heights[node]
+            self._announced_heights.pop(node, None)
             self._refused.add(node)
-        if done:
-            self._review()
-        return bool(done)
+        if departed:
+            self._update_members()
+        return bool(departed)
 
     def is_retired(self, certified_height: int) -> bool:
-        """Return True if this node has left, by a block at or below this certified height."""
-        left = self._left.get(self._node_id)
-        return left is not None and certified_height >= left
+        """Return True if this node was removed by a block at or below `certified_height`."""
+        removal_height = self._removal_heights.get(self._node_id)
+        return removal_height is not None and certified_height >= removal_height
 
     def configuration(self) -> Configuration:
         """Return each node's role in consensus, as of the chain's tip."""
@@ -91,33 +101,40 @@ class Membership:
         learners = tuple(node for node in self.members if node not in voting)
         return Configuration(voters.voters, voters.incoming, learners)
 
-    def _review(self) -> None:
+    def _update_members(self) -> None:
         view = self._chain.view
         voting = _all_voters(self._chain.tip.voters)
-        departing = departing_nodes(view)
+        departing = get_departing_nodes(view)
         for node in departing:
-            if node not in voting and node not in self._left and node not in self._refused:
-                self._left[node] = self._left_with(node)
-        served = {*nodes(view), *voting, *departing} - self._refused
+            if (
+                node not in voting
+                and node not in self._removal_heights
+                and node not in self._refused
+            ):
+                self._removal_heights[node] = self._find_removal_height(node)
+        served = {*get_active_nodes(view), *voting, *departing} - self._refused
         self.members = tuple(sorted(served))
 
-    def _left_with(self, node: NodeId) -> Height:
-        """Return the block with which a node left: the first after which it has no vote.
+    def _find_removal_height(self, node: NodeId) -> Height:
+        """Return the height of the block that removed a node: the first without its vote.
 
-        A node that starts long afterwards has to name the same block as the others.
+        A node that starts much later must compute the same height as the others.
         """
-        known = state_of(self._chain.view, node)
-        assert known is not None and known.retired_height is not None, "it is departing"
-        height = max(known.retired_height, self._chain.begins)
+        node_state = state_of(self._chain.view, node)
+        assert node_state is not None and node_state.retired_height is not None, "it is departing"
+        height = max(node_state.retired_height, self._chain.snapshot_height)
         while node in _all_voters(self._chain.voters_at(Height(height))):
             height += 1
         return Height(height)
 
-    def _has_all(self, node: NodeId) -> bool:
-        left, certified = self._left[node], self._cosigning.certified_height
-        if certified < left or node == self._node_id:
+    def _has_departed(self, node: NodeId) -> bool:
+        removal_height, certified = self._removal_heights[node], self._cosigner.certified_height
+        if certified < removal_height or node == self._node_id:
             return False
-        return self._shown.get(node, 0) >= left or certified >= left + DEPARTING_BLOCKS_MAX
+        return (
+            self._announced_heights.get(node, 0) >= removal_height
+            or certified >= removal_height + DEPARTING_BLOCKS_MAX
+        )
 
 
 def _all_voters(voters: VoterSets) -> set[NodeId]:
@@ -125,36 +142,38 @@ def _all_voters(voters: VoterSets) -> set[NodeId]:
 
 
 SIGN_BACKLOG_MAX = 64
-"""Committed entries to execute beyond which this node, while catching up, signs no checkpoint."""
+"""Backlog of committed entries at which a node that is catching up stops signing checkpoints."""
 
-AHEAD_RECORDS_MAX = 2_000
-"""Limit of records that are parsed and checked ahead of execution; the last entry may exceed it.
+PREFETCH_RECORDS_MAX = 2_000
+"""Maximum records parsed and verified ahead of execution. The last entry may exceed it.
 
-So many keep the threads busy, and memory holds no more.
+This is enough to keep the verification threads busy, and bounds memory use.
 """
 
-NEAR_ENTRIES = 8
-"""Entries above the tip whose records are parsed and checked as soon as they arrive."""
+PREFETCH_ENTRIES = 8
+"""Entries above the tip whose records are parsed and verified as soon as they arrive."""
 
-TURN_RECORDS_MAX = 500
-"""Limit of records that one turn executes; it finishes the block under way.
+ITERATION_RECORDS_MAX = 500
+"""Maximum number of records that one iteration executes. The current block is always finished.
 
-The next turn executes the rest while this turn's batch is written. With thousands of records, a
-turn would take longer than peers wait for a heartbeat.
+The next iteration executes the rest while this one's batch is written. With thousands of records,
+an iteration would take longer than peers wait for a heartbeat.
 """
 
 ITEMS_PER_RECORD = 20
-"""Attached items that count like one record, because their hashes take as long."""
+"""Attached items that count as one record, because hashing them takes as long."""
 
 
-class Execution:
-    """The execution of committed entries and proved blocks, while the next batch has room.
+class Executor:
+    """Executes committed entries and certified blocks while the next batch has capacity.
 
-    backlog: committed entries to execute, in order. The first of them are being checked: `_ahead`
-    has the number of records of each, `_ahead_records` the sum. announce(effect): hands out an
-    effect once the next batch is durable.
-    certified(certificate): reports the newest certificate that came with blocks, once it is
-    durable.
+    Args:
+        announce: Emits an effect once the next batch is durable.
+        report_certificate: Reports the latest certificate from block sync once it is durable.
+
+    Attributes:
+        backlog: Committed entries to execute, in order. The first few are being verified:
+            `_prefetched_counts` has their record counts and `_prefetched_records` the total.
     """
 
     def __init__(
@@ -162,216 +181,235 @@ class Execution:
         *,
         chain: Chain,
         raft: Raft,
-        intake: Mempool,
-        cosigning: Cosigner,
+        mempool: Mempool,
+        cosigner: Cosigner,
         membership: Membership,
-        catching_up: BlockSync,
+        block_sync: BlockSync,
         buffer: WriteBuffer,
-        gathered_bytes_max: int,
+        pending_write_bytes_max: int,
         announce: Callable[[ports.Effect], None],
-        certified: Callable[[Certificate], None],
+        report_certificate: Callable[[Certificate], None],
     ) -> None:
         self._chain = chain
         self._raft = raft
-        self._intake = intake
-        self._cosigning = cosigning
+        self._mempool = mempool
+        self._cosigner = cosigner
         self._membership = membership
-        self._catching_up = catching_up
+        self._block_sync = block_sync
         self._buffer = buffer
-        self._gathered_bytes_max = gathered_bytes_max
+        self._pending_write_bytes_max = pending_write_bytes_max
         self._announce = announce
-        self._certified = certified
-        self._turn_work = 0
-        self._stopped_short = False
-        self._may_give_way = True
+        self._report_certificate = report_certificate
+        self._iteration_cost = 0
+        self._stopped_early = False
+        self._may_postpone = True
         self.backlog: deque[Logged] = deque()
-        self._ahead: deque[int] = deque()
-        self._ahead_records = 0
+        self._prefetched_counts: deque[int] = deque()
+        self._prefetched_records = 0
         self._to_install: EntryPoint | None = None
 
     @property
-    def has_room(self) -> bool:
-        """True if this turn may execute more and the next batch has room."""
+    def has_capacity(self) -> bool:
+        """True if neither this iteration nor the next batch has reached its limit."""
         return (
-            self._turn_work < TURN_RECORDS_MAX
-            and self._buffer.gathered_bytes < self._gathered_bytes_max
+            self._iteration_cost < ITERATION_RECORDS_MAX
+            and self._buffer.pending_bytes < self._pending_write_bytes_max
         )
 
     @property
     def is_idle(self) -> bool:
-        """True if nothing waits to be executed and no blocks are wanted."""
-        return not self.backlog and self._catching_up.is_idle
+        """True if nothing awaits execution and block sync is idle."""
+        return not self.backlog and self._block_sync.is_idle
 
     @property
     def has_more(self) -> bool:
-        """True if this turn left work that another turn can do at once."""
-        return self._stopped_short and self._buffer.gathered_bytes < self._gathered_bytes_max
+        """True if this iteration left work that another one can do immediately."""
+        return self._stopped_early and self._buffer.pending_bytes < self._pending_write_bytes_max
 
-    def begin_turn(self) -> None:
-        """Begin a turn."""
-        self._turn_work = 0
-        self._may_give_way = not self._stopped_short
-        self._stopped_short = False
+    def begin_iteration(self) -> None:
+        """Reset the per-iteration limits."""
+        self._iteration_cost = 0
+        self._may_postpone = not self._stopped_early
+        self._stopped_early = False
 
-    def give_way(self) -> bool:
-        """Postpone execution by one turn, never twice running. Returns True if postponed.
+    def postpone(self) -> bool:
+        """Postpone execution by one iteration, but never twice in a row. Returns True if it did.
 
-        So this node's messages leave first. Peers learn from a leader what is committed, and
-        execute it at the same time as this node.
+        This lets outgoing messages leave first, so that followers learn the commit index and
+        execute in parallel with the leader.
         """
-        self._stopped_short = self._may_give_way
-        return self._stopped_short
+        self._stopped_early = self._may_postpone
+        return self._stopped_early
 
     @property
-    def wants_entries(self) -> bool:
-        """True if the core may hand out more committed entries."""
-        return len(self.backlog) < SIGN_BACKLOG_MAX and self.has_room
+    def accepts_entries(self) -> bool:
+        """True if Raft may deliver more committed entries."""
+        return len(self.backlog) < SIGN_BACKLOG_MAX and self.has_capacity
 
-    def arrived(self, appended: Iterable[LogEntry]) -> None:
-        """Have the records of new entries checked if the entries are soon to be executed.
+    def on_appended(self, appended: Iterable[LogEntry]) -> None:
+        """Start verifying the records of newly appended entries that will be executed soon.
 
-        Entries that are executed already are skipped, because nothing would free their parsed
+        Entries that are already executed are skipped, because nothing would free their parsed
         records.
         """
         tip = self._chain.tip.height
         for entry in appended:
-            if tip < entry.index <= tip + NEAR_ENTRIES:
-                # One that is no entry is refused by consensus, with the same parser.
+            if tip < entry.index <= tip + PREFETCH_ENTRIES:
+                # Raft rejects a malformed entry, using the same parser.
                 with suppress(Malformed):
-                    self._intake.prepare(parse_entry(entry.data).records)
+                    self._mempool.prefetch(parse_entry(entry.data).records)
 
-    def take(self, committed: Iterable[Logged]) -> None:
-        """Add committed entries to the backlog. Have the signatures of the first ones checked."""
+    def add_committed(self, committed: Iterable[Logged]) -> None:
+        """Add committed entries to the backlog, and start verifying the first ones."""
         self.backlog.extend(committed)
-        self._prepare()
+        self._prefetch()
 
-    def _prepare(self) -> None:
-        while len(self._ahead) < len(self.backlog) and self._ahead_records < AHEAD_RECORDS_MAX:
-            records = content(self.backlog[len(self._ahead)]).records
-            self._intake.prepare(records)
-            self._ahead.append(len(records))
-            self._ahead_records += len(records)
+    def _prefetch(self) -> None:
+        while (
+            len(self._prefetched_counts) < len(self.backlog)
+            and self._prefetched_records < PREFETCH_RECORDS_MAX
+        ):
+            records = parse_logged(self.backlog[len(self._prefetched_counts)]).records
+            self._mempool.prefetch(records)
+            self._prefetched_counts.append(len(records))
+            self._prefetched_records += len(records)
 
-    def _next_in_backlog(self) -> Logged:
-        """Remove and return the first entry of the backlog."""
-        if self._ahead:
-            self._ahead_records -= self._ahead.popleft()
+    def _pop_backlog(self) -> Logged:
+        if self._prefetched_counts:
+            self._prefetched_records -= self._prefetched_counts.popleft()
         logged = self.backlog.popleft()
-        self._prepare()
+        self._prefetch()
         return logged
 
     def execute(self, *, sign: bool) -> bool:
-        """Execute what is ready. Returns True if there was any. sign: as `Cosigner.executed`.
+        """Execute everything that is ready. Returns True if anything was executed.
 
-        Raises RulesUnknown at a block that needs later rules; it is not executed.
+        Args:
+            sign: See `Cosigner.on_executed`.
+
+        Raises:
+            RulesUnknown: A block needs a later rules version. That block is not executed.
         """
         if self.is_idle:
             return False
-        worked = False
+        progressed = False
         try:
-            while self.has_room and (self._execute_entry(sign=sign) or self._execute_proved()):
-                worked = True
+            while self.has_capacity and (
+                self._execute_entry(sign=sign) or self._execute_synced_block()
+            ):
+                progressed = True
         finally:
             self._install()
-        self._stopped_short = self._turn_work >= TURN_RECORDS_MAX
-        return worked
+        self._stopped_early = self._iteration_cost >= ITERATION_RECORDS_MAX
+        return progressed
 
     def _execute_entry(self, *, sign: bool) -> bool:
         while self.backlog and self.backlog[0].entry.index <= self._chain.tip.height:
-            self._next_in_backlog()
+            self._pop_backlog()
         if not self.backlog or self.backlog[0].entry.index != self._chain.tip.height + 1:
             return False
-        entry = content(self.backlog[0])
-        candidates = self._intake.candidates(entry.records)
+        entry = parse_logged(self.backlog[0])
+        candidates = self._mempool.candidates(entry.records)
         if candidates is None:
             return False
         self._install()
-        logged = self._next_in_backlog()
+        logged = self._pop_backlog()
         appended = self._chain.execute(
             term=logged.entry.term, entry_hash=logged.hash, entry=entry, candidates=candidates
         )
-        self._turn_work += _work(candidates)
+        self._iteration_cost += _execution_cost(candidates)
         self._raft.applied_to(logged.entry.index)
-        self._intake.executed(appended, entry.records, candidates)
-        gather = len(self.backlog) < SIGN_BACKLOG_MAX
-        self._cosigning.executed(appended, gather=gather, sign=sign)
-        if self._membership.executed(appended):
+        self._mempool.on_executed(appended, entry.records, candidates)
+        collect = len(self.backlog) < SIGN_BACKLOG_MAX
+        self._cosigner.on_executed(appended, collect=collect, sign=sign)
+        if self._membership.on_executed(appended):
             self._raft.adopt(self._membership.configuration())
             self._announce(ports.MembersChanged())
-        if not self._catching_up.is_idle:
-            self._catching_up.executed()
+        if not self._block_sync.is_idle:
+            self._block_sync.drop_executed()
         return True
 
-    def _execute_proved(self) -> bool:
-        if self._catching_up.is_idle:
+    def _execute_synced_block(self) -> bool:
+        if self._block_sync.is_idle:
             return False
-        self._catching_up.executed()
-        if not self._catching_up.waiting:
+        self._block_sync.drop_executed()
+        if not self._block_sync.pending:
             return False
-        block = self._catching_up.waiting[0]
-        if block.header.previous_hash != self._chain.tip.block_hash or self._is_other(block):
-            self._catching_up.start_over()
+        block = self._block_sync.pending[0]
+        if block.header.previous_hash != self._chain.tip.block_hash or self._conflicts_with_log(
+            block
+        ):
+            self._block_sync.reset()
             return False
-        candidates = self._intake.candidates(block.records)
-        if candidates is None or not self._catching_up.accepts(candidates):
+        candidates = self._mempool.candidates(block.records)
+        if candidates is None or not self._block_sync.validate_attachments(candidates):
             return False
-        appended = execute_proved(self._chain, block, candidates)
-        self._turn_work += _work(candidates)
-        self._intake.executed(appended, block.records, candidates)
-        self._proved(block, appended)
+        appended = execute_verified(self._chain, block, candidates)
+        self._iteration_cost += _execution_cost(candidates)
+        self._mempool.on_executed(appended, block.records, candidates)
+        self._finish_synced_block(block, appended)
         return True
 
-    def _is_other(self, block: ProvedBlock) -> bool:
-        """Return True if another entry is known as committed at this block's height.
+    def _conflicts_with_log(self, block: VerifiedBlock) -> bool:
+        """Return True if a different entry is committed locally at this block's height.
 
-        Some leader lied. The entry is executed, and then a certificate contradicts this ledger.
+        Then some leader was Byzantine. The local entry is executed, after which a certificate
+        contradicts this ledger.
         """
         height = block.header.height
         if not self._raft.compacted_index < height <= self._raft.commit_index:
             return False
         return self._raft.entry(height).hash != block.header.entry_hash
 
-    def _proved(self, block: ProvedBlock, appended: Appended) -> None:
+    def _finish_synced_block(self, block: VerifiedBlock, appended: AppendedBlock) -> None:
         header = block.header
-        self._cosigning.executed(appended, gather=False, sign=False)
-        if block.certificate is not None and self._cosigning.adopt(block.certificate):
-            self._certified(block.certificate)
-        if self._membership.executed(appended):
+        self._cosigner.on_executed(appended, collect=False, sign=False)
+        if block.certificate is not None and self._cosigner.adopt(block.certificate):
+            self._report_certificate(block.certificate)
+        if self._membership.on_executed(appended):
             self._announce(ports.MembersChanged())
         self._to_install = EntryPoint(header.height, header.term, header.entry_hash)
-        self._catching_up.executed()
+        self._block_sync.drop_executed()
 
     def _install(self) -> None:
-        """Tell the core where the executed blocks end. The same batch holds both (R40)."""
+        """Install the last synced block in Raft, in the same batch as the block (R40)."""
         point, self._to_install = self._to_install, None
         if point is not None:
             self._raft.install(point, self._membership.configuration())
 
 
-def execute_proved(chain: Chain, block: ProvedBlock, candidates: Sequence[Candidate]) -> Appended:
-    """Execute a proved block after the chain's tip. Raises LedgerDiverged if another one results.
+def execute_verified(
+    chain: Chain, block: VerifiedBlock, candidates: Sequence[Candidate]
+) -> AppendedBlock:
+    """Execute a verified block after the chain's tip.
 
-    candidates: its records, with the results of their checks.
+    Args:
+        candidates: The block's records with their verification results.
+
+    Raises:
+        LedgerDiverged: Execution produced a different block.
     """
     header = block.header
     appended = chain.execute(
         term=header.term,
         entry_hash=header.entry_hash,
-        entry=Entry(header.time_ms, step_between(chain.tip.voters, header.voters), block.records),
+        entry=Entry(
+            header.time_ms, config_change_between(chain.tip.voters, header.voters), block.records
+        ),
         candidates=candidates,
     )
     if appended.block.header_bytes != block.header_bytes:
-        raise LedgerDiverged(f"block {header.height} executes to another one here")
+        raise LedgerDiverged(f"block {header.height} has a different result on this node")
     return appended
 
 
-def _work(candidates: Sequence[Candidate]) -> int:
-    """Return the number of records, with their items in proportion."""
-    headers = [each.record.header for each in candidates if each.record is not None]
+def _execution_cost(candidates: Sequence[Candidate]) -> int:
+    """Return the cost of a block, in records. Attached items count as fractions of a record."""
+    headers = [candidate.record.header for candidate in candidates if candidate.record is not None]
     items = sum(header.attached.count for header in headers if header.attached is not None)
     return len(candidates) + items // ITEMS_PER_RECORD
 
 
-def content(logged: Logged) -> Entry:
-    """Return an entry's content. Consensus has accepted it with the same parser."""
+def parse_logged(logged: Logged) -> Entry:
+    """Parse a log entry, which Raft has already accepted with the same parser."""
     return parse_entry(logged.entry.data)

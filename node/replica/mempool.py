@@ -1,15 +1,24 @@
-"""Intake of records: from a client of some node into the leader's next block.
+"""The mempool: carries records from a client of any node into the leader's next block.
 
-    submit ── signature checked ──> waiting ── forward ──> queue of the leader ──> entry
-                                       ^ resent to the current leader until it is executed
+    submit ── signature verified ──> pending ── forward ──> leader's queue ──> entry
+                                        ^ resent to the current leader until it is executed
 
-The leader queues a record only after its signature was checked. It then ignores further copies of
-that record. So nobody can push a record out with a spoilt copy of it. Records under way are
-identified by all their bytes.
+*Pending* records come from this node's clients and stay until they are executed here. They are
+resent to the current leader with exponential backoff, so that a lost message or a failed leader
+loses nothing and a slow leader gets no extra load. As long as this node's records execute in the
+order in which they were sent, none was lost, and only a record that a later one has overtaken is
+resent. A duplicate is accepted only once, because the contracts check its key and nonce.
 
-The records that wait are limited in number and bytes. Each app and each node that forwards has its
-share of that, and of the checks (`node.runtime.signature_pool`). Bytes that are no record, and
-records with a false signature, are dropped as soon as that is known.
+*Queued* records are those that the leader has yet to propose, in order of arrival per node. The
+leader queues a record only after verifying its signature and then ignores further copies, so a
+corrupted copy cannot displace it. The queue is dropped when the leader steps down; the submitting
+nodes still have the records.
+
+Both sets are limited in records and bytes (`Capacity`). Beyond the limit a submission is refused,
+never silently dropped. Each application and each forwarding node has a fair quota of the capacity,
+of each entry and of signature verification (`node.runtime.signature_pool`), so a flooding sender
+delays only itself. Malformed records and invalid signatures are dropped as soon as they are
+detected.
 """
 
 from collections import deque
@@ -22,140 +31,124 @@ from itertools import takewhile
 import msgspec
 
 from consensus import Raft, Role
-from contracts.state_machine import Candidate, candidate
+from contracts.state_machine import Candidate, parse_candidate
 from ledger.attachments import ITEMS_MAX
 from ledger.quotas import FairQuota
 from ledger.records import RECORD_BYTES_MAX, Record, parse_record
 from ledger.types import LeafIndex, NodeId
 from node.replica import ports
-from node.replica.chain import Appended, Chain
+from node.replica.chain import AppendedBlock, Chain
 from node.replica.effect_queue import EffectQueue
 from node.replica.messages import FORWARD_RECORDS_MAX, Forward, ForwardRefused, PeerMessage
 from node.replica.ports import AttachmentJob, Job, Sender, SignatureJob
-from node.replica.settings import IntakeLimits, QueueLimits
+from node.replica.settings import MempoolLimits, QueueLimits
 
-# Records on their way into the ledger, on the node that submitted them and on the leader.
-#
-# *Waiting* are the records of this node's clients. Each stays until it is executed here. Until then
-# the node sends it to the current leader again and again, so a lost message or a failed leader
-# loses nothing. The pause before the next try doubles each time, so that a slow leader does not get
-# more work from it. While this node's records are executed in the order in which they were sent,
-# none was lost, however long they take. Then only a record that a later one has overtaken is sent
-# again. A record that was sent twice is accepted once: the contracts know its key and nonce.
-#
-# *Queued* are the records that a leader has yet to propose, in order of arrival from each node. The
-# nodes share the queue's room and each entry, so a node that floods the leader delays only itself.
-# The queue is dropped when the leader loses its role. The nodes that submitted those records still
-# have them.
-#
-# Both are limited in records and in bytes (`Capacity`). Beyond that a submission is refused, never
-# dropped.
+BACKOFF_FACTOR_MAX = 8
+"""Maximum backoff between two resends, as a multiple of `resend_ticks`."""
 
-RESEND_GROWTH_MAX = 8
-"""Limit to which the pause between two tries of sending grows, as a multiple of `resend_ticks`."""
-
-LOOK_TICKS = 4
-"""Ticks between two checks of records that are due but were not sent again."""
+RECHECK_TICKS = 4
+"""Ticks between two checks of records that were due but not resent."""
 
 
 ITEM_BYTES = 400
-"""Bytes that an attached item counts in addition, in a leader's queue and in its entries.
+"""Extra bytes charged per attached item, in the leader's queue and in its entries.
 
-Hashing a small item takes as long as hashing so many bytes. Without this, an entry of small items
-would keep each voter from answering for several times as long as any other entry.
+Hashing a small item takes as long as hashing this many bytes. Without the charge, an entry of small
+items would block each voter several times as long as any other entry.
 """
 
 
 class Capacity:
-    """Room for records, limited in number and in bytes. Senders share it (`FairQuota`)."""
+    """Reservations for records, limited in number and bytes, with a `FairQuota` per sender."""
 
-    __slots__ = ("_bytes", "_held", "_records")
+    __slots__ = ("_bytes", "_records", "_reservations")
 
     def __init__(self, limits: QueueLimits) -> None:
         self._records: FairQuota[Sender] = FairQuota(limits.records_max)
         self._bytes: FairQuota[Sender] = FairQuota(limits.bytes_max)
-        self._held: dict[bytes, tuple[Sender, int]] = {}
+        self._reservations: dict[bytes, tuple[Sender, int]] = {}
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._reservations)
 
     def __contains__(self, key: bytes) -> bool:
-        return key in self._held
+        return key in self._reservations
 
     @property
     def bytes_used(self) -> int:
-        """Bytes of all records that have room."""
+        """Total bytes reserved."""
         return self._bytes.used
 
     def sender(self, key: bytes) -> Sender:
-        """Return the sender of a record that has room."""
-        return self._held[key][0]
+        """Return the sender of a reserved record."""
+        return self._reservations[key][0]
 
     def size(self, key: bytes) -> int:
-        """Return the bytes that a record counts, which has room."""
-        return self._held[key][1]
+        """Return the bytes charged for a reserved record."""
+        return self._reservations[key][1]
 
-    def take(self, key: bytes, raw: bytes, sender: Sender, *, items: int = 0) -> bool:
-        """Reserve room for a record. Returns False if its sender's share is used up.
+    def reserve(self, key: bytes, raw: bytes, sender: Sender, *, items: int = 0) -> bool:
+        """Reserve capacity for a record. Returns False if its sender's quota is exhausted.
 
-        items: number of attached items that count `ITEM_BYTES` each.
+        Args:
+            items: Number of attached items, each charged `ITEM_BYTES`.
         """
-        assert key not in self._held, "a record takes room once"
+        assert key not in self._reservations, "a record is reserved only once"
         size = len(raw) + ITEM_BYTES * items
-        if not self._records.take(sender):
+        if not self._records.acquire(sender):
             return False
-        if not self._bytes.take(sender, size):
-            self._records.give_back(sender)
+        if not self._bytes.acquire(sender, size):
+            self._records.release(sender)
             return False
-        self._held[key] = sender, size
+        self._reservations[key] = sender, size
         return True
 
-    def leave(self, key: bytes) -> Sender | None:
-        """Free a record's room. Returns its sender, or None if it had no room."""
-        sender, size = self._held.pop(key, (None, 0))
+    def release(self, key: bytes) -> Sender | None:
+        """Release a record's reservation and return its sender, or None if it had none."""
+        sender, size = self._reservations.pop(key, (None, 0))
         if sender is not None:
-            self._records.give_back(sender)
-            self._bytes.give_back(sender, size)
+            self._records.release(sender)
+            self._bytes.release(sender, size)
         return sender
 
     def clear(self) -> None:
-        """Free the room of all records."""
-        self._held.clear()
+        """Release all reservations."""
+        self._reservations.clear()
         self._records.clear()
         self._bytes.clear()
 
 
 @dataclass(slots=True)
-class _Waiting:
+class _PendingRecord:
     raw: bytes
     valid_until_ms: int
     sent_at_tick: int
-    patience_ticks: int
+    backoff_ticks: int
 
 
 class PendingRecords:
-    """This node's own submissions that are not executed yet, by record id.
+    """This node's own submissions that are not yet executed, by record id.
 
-    Invariants: nothing is overdue before `_look_tick`, and no record's validity ends before
-    `_look_ms`. Of the settled records, the newest was sent at tick `_came_out`.
+    Invariants: nothing is overdue before `_next_check_tick`, and no record expires before
+    `_next_expiry_ms`. `_settled_sent_tick` is the latest send time among the settled records.
     """
 
     __slots__ = (
-        "_came_out",
-        "_look_ms",
-        "_look_tick",
-        "_moved",
-        "_moved_tick",
+        "_has_progressed",
+        "_next_check_tick",
+        "_next_expiry_ms",
+        "_progress_tick",
         "_records",
         "_resend_ticks",
+        "_settled_sent_tick",
     )
 
     def __init__(self, *, resend_ticks: int) -> None:
         self._resend_ticks = resend_ticks
-        self._records: dict[bytes, _Waiting] = {}
-        self._look_tick = self._look_ms = 0
-        self._came_out = self._moved_tick = -1
-        self._moved = False
+        self._records: dict[bytes, _PendingRecord] = {}
+        self._next_check_tick = self._next_expiry_ms = 0
+        self._settled_sent_tick = self._progress_tick = -1
+        self._has_progressed = False
 
     def __len__(self) -> int:
         return len(self._records)
@@ -163,129 +156,134 @@ class PendingRecords:
     def __contains__(self, record_id: bytes) -> bool:
         return record_id in self._records
 
-    def holds(self, record_id: bytes, raw: bytes) -> bool:
-        """Return True if a record waits here and came in exactly these bytes."""
-        waiting = self._records.get(record_id)
-        return waiting is not None and waiting.raw == raw
+    def contains_exact(self, record_id: bytes, raw: bytes) -> bool:
+        """Return True if the record is pending with exactly these bytes."""
+        pending = self._records.get(record_id)
+        return pending is not None and pending.raw == raw
 
     def add(self, record: Record, raw: bytes, *, tick: int) -> bool:
-        """Keep a record until it settles. Returns False if it waits already."""
+        """Track a record until it settles. Returns False if it is already pending."""
         if record.record_id in self._records:
             return False
-        until_ms, patience = record.header.valid_until_ms, self._resend_ticks
-        self._records[record.record_id] = _Waiting(raw, until_ms, tick, patience)
-        self._look_tick = min(self._look_tick, tick + patience)
-        self._look_ms = min(self._look_ms, until_ms)
+        until_ms, backoff_ticks = record.header.valid_until_ms, self._resend_ticks
+        self._records[record.record_id] = _PendingRecord(raw, until_ms, tick, backoff_ticks)
+        self._next_check_tick = min(self._next_check_tick, tick + backoff_ticks)
+        self._next_expiry_ms = min(self._next_expiry_ms, until_ms)
         return True
 
     def settle(self, record_id: bytes) -> bytes | None:
-        """Remove a record that is executed or given up. Returns its bytes, or None if unknown."""
-        waiting = self._records.pop(record_id, None)
-        if waiting is None:
+        """Remove an executed or abandoned record and return its bytes, or None if unknown."""
+        pending = self._records.pop(record_id, None)
+        if pending is None:
             return None
-        self._moved = True
-        self._came_out = max(self._came_out, waiting.sent_at_tick)
-        return waiting.raw
+        self._has_progressed = True
+        self._settled_sent_tick = max(self._settled_sent_tick, pending.sent_at_tick)
+        return pending.raw
 
     def overdue(self, *, tick: int) -> list[bytes]:
-        """Return the bytes of records to send again now. Call it once a tick.
+        """Return the records to resend now. Call once per tick.
 
-        A record is due after `resend_ticks`, then after twice as many each time, up to
-        RESEND_GROWTH_MAX times as many. The time runs from the last try. It starts anew when
-        another record of this node settles, unless a record that was sent later has settled.
+        A record is due `resend_ticks` after it was sent. The interval doubles with each resend, up
+        to BACKOFF_FACTOR_MAX times. The timer restarts when another of this node's records settles,
+        unless a record that was sent later has settled.
         """
-        if self._moved:
-            self._moved, self._moved_tick = False, tick
+        if self._has_progressed:
+            self._has_progressed, self._progress_tick = False, tick
         due: list[bytes] = []
-        if tick < self._look_tick:
+        if tick < self._next_check_tick:
             return due
-        longest = self._resend_ticks * RESEND_GROWTH_MAX
-        look = tick + longest
-        for waiting in self._records.values():
-            patience, since = waiting.patience_ticks, waiting.sent_at_tick
-            if since >= self._came_out:
-                since = max(since, self._moved_tick)
-            if tick - since >= patience:
-                waiting.sent_at_tick = tick
-                waiting.patience_ticks = min(2 * patience, longest)
-                due.append(waiting.raw)
-            then = waiting.sent_at_tick + waiting.patience_ticks
-            look = min(look, then if then > tick else tick + LOOK_TICKS)
-        self._look_tick = look
+        backoff_ticks_max = self._resend_ticks * BACKOFF_FACTOR_MAX
+        next_check_tick = tick + backoff_ticks_max
+        for pending in self._records.values():
+            backoff_ticks, since = pending.backoff_ticks, pending.sent_at_tick
+            if since >= self._settled_sent_tick:
+                since = max(since, self._progress_tick)
+            if tick - since >= backoff_ticks:
+                pending.sent_at_tick = tick
+                pending.backoff_ticks = min(2 * backoff_ticks, backoff_ticks_max)
+                due.append(pending.raw)
+            due_tick = pending.sent_at_tick + pending.backoff_ticks
+            next_check_tick = min(
+                next_check_tick, due_tick if due_tick > tick else tick + RECHECK_TICKS
+            )
+        self._next_check_tick = next_check_tick
         return due
 
     def resend_all(self, *, tick: int) -> list[bytes]:
-        """Return the bytes of every record, to send them to a new leader."""
-        for waiting in self._records.values():
-            waiting.sent_at_tick = tick
-            waiting.patience_ticks = self._resend_ticks
-        self._look_tick = min(self._look_tick, tick + self._resend_ticks)
-        return [waiting.raw for waiting in self._records.values()]
+        """Reset all backoff timers and return every record, to be sent to a new leader."""
+        for pending in self._records.values():
+            pending.sent_at_tick = tick
+            pending.backoff_ticks = self._resend_ticks
+        self._next_check_tick = min(self._next_check_tick, tick + self._resend_ticks)
+        return [pending.raw for pending in self._records.values()]
 
     def expired(self, *, time_ms: int) -> list[bytes]:
         """Return the ids of records that no block at or after `time_ms` can accept."""
-        if time_ms < self._look_ms or not self._records:
+        if time_ms < self._next_expiry_ms or not self._records:
             return []
-        found = [
+        expired_ids = [
             record_id
-            for record_id, waiting in self._records.items()
-            if waiting.valid_until_ms <= time_ms
+            for record_id, pending in self._records.items()
+            if pending.valid_until_ms <= time_ms
         ]
-        left = (each.valid_until_ms for each in self._records.values())
-        self._look_ms = min((until_ms for until_ms in left if until_ms > time_ms), default=0)
-        return found
+        expiries = (record.valid_until_ms for record in self._records.values())
+        self._next_expiry_ms = min(
+            (until_ms for until_ms in expiries if until_ms > time_ms), default=0
+        )
+        return expired_ids
 
 
-class Queue:
-    """A leader's records to propose, each once, in order of arrival from each sender.
+class ProposalQueue:
+    """The leader's records to propose, deduplicated, in order of arrival per sender.
 
-    Invariants: each queued or proposed record has `room` until it is executed. `_proposed` are the
-    proposed ones. `_queued` has the senders that have something to propose, the next one first.
+    Invariants: each queued or proposed record has a reservation in `capacity` until it is executed.
+    `_queued` has the senders with records to propose, starting with the next one.
     """
 
-    __slots__ = ("_proposed", "_queued", "room")
+    __slots__ = ("_proposed", "_queued", "capacity")
 
     def __init__(self, limits: QueueLimits) -> None:
-        self.room = Capacity(limits)
+        self.capacity = Capacity(limits)
         self._proposed: set[bytes] = set()
         self._queued: dict[Sender, deque[tuple[bytes, bytes]]] = {}
 
     def __len__(self) -> int:
-        return len(self.room) - len(self._proposed)
+        return len(self.capacity) - len(self._proposed)
 
     def add(self, record_id: bytes, raw: bytes, sender: Sender, *, items: int = 0) -> bool:
-        """Queue a record, unless it is under way. Returns False if its sender's share is full.
+        """Queue a record, unless it is known. Returns False if its sender's quota is exhausted.
 
-        A record has room once, however many senders bring it. items: as `Capacity.take`.
+        A record is reserved once, however many senders forward it. See `Capacity.reserve` for
+        `items`.
         """
-        if record_id in self.room:
+        if record_id in self.capacity:
             return True
-        if not self.room.take(record_id, raw, sender, items=items):
+        if not self.capacity.reserve(record_id, raw, sender, items=items):
             return False
         self._queued.setdefault(sender, deque()).append((record_id, raw))
         return True
 
     def take(self, *, records_max: int, bytes_max: int) -> list[tuple[bytes, bytes]]:
-        """Return the next records to propose, as (id, bytes): at least one if any is queued.
+        """Return the next records to propose as (id, bytes), at least one if any is queued.
 
-        The next record is always from the sender that has the fewest bytes in the entry so far.
+        Uses fair queueing: the next record comes from the sender with the fewest bytes so far.
         """
         taken: list[tuple[bytes, bytes]] = []
-        turns = [(0, place, sender) for place, sender in enumerate(self._queued)]
+        heap = [(0, position, sender) for position, sender in enumerate(self._queued)]
         size = 0
-        while turns and len(taken) < records_max:
-            given, place, sender = turns[0]
+        while heap and len(taken) < records_max:
+            bytes_taken, position, sender = heap[0]
             queued = self._queued[sender]
-            length = self.room.size(queued[0][0])
+            length = self.capacity.size(queued[0][0])
             if taken and size + length > bytes_max:
-                heappop(turns)
+                heappop(heap)
                 continue
             taken.append(queued.popleft())
             size += length
             if queued:
-                heapreplace(turns, (given + length, place, sender))
+                heapreplace(heap, (bytes_taken + length, position, sender))
             else:
-                heappop(turns)
+                heappop(heap)
                 del self._queued[sender]
         self._proposed.update(record_id for record_id, _ in taken)
         if len(self._queued) > 1:
@@ -293,25 +291,25 @@ class Queue:
             self._queued[first] = self._queued.pop(first)
         return taken
 
-    def give_back(self, taken: Sequence[tuple[bytes, bytes]]) -> None:
+    def requeue(self, taken: Sequence[tuple[bytes, bytes]]) -> None:
         """Put records that could not be proposed back at the front of the queue."""
         for record_id, raw in reversed(taken):
             self._proposed.discard(record_id)
-            self._queued.setdefault(self.room.sender(record_id), deque()).appendleft(
+            self._queued.setdefault(self.capacity.sender(record_id), deque()).appendleft(
                 (record_id, raw)
             )
 
-    def executed(self, record_ids: Iterable[bytes]) -> None:
-        """Free the room of records that a block accepted or refused. They may come again."""
+    def on_executed(self, record_ids: Iterable[bytes]) -> None:
+        """Release records that a block accepted or refused. They may be queued again."""
         for record_id in self._proposed.intersection(record_ids):
             self._proposed.discard(record_id)
-            self.room.leave(record_id)
+            self.capacity.release(record_id)
 
     def clear(self) -> None:
-        """Drop all records, because this node leads no more."""
+        """Drop all records, because this node is no longer the leader."""
         self._queued.clear()
         self._proposed.clear()
-        self.room.clear()
+        self.capacity.clear()
 
 
 def chunks(
@@ -319,170 +317,175 @@ def chunks(
 ) -> Iterator[tuple[bytes, ...]]:
     """Split `records`, in order, into messages within `records_max` and about `bytes_max`.
 
-    A record that is larger than `bytes_max` travels alone.
+    A record that is larger than `bytes_max` gets a message of its own.
     """
-    part: list[bytes] = []
+    chunk: list[bytes] = []
     size = 0
     for record in records:
-        if part and (len(part) >= records_max or size + len(record) > bytes_max):
-            yield tuple(part)
-            part, size = [], 0
-        part.append(record)
+        if chunk and (len(chunk) >= records_max or size + len(record) > bytes_max):
+            yield tuple(chunk)
+            chunk, size = [], 0
+        chunk.append(record)
         size += len(record)
-    if part:
-        yield tuple(part)
+    if chunk:
+        yield tuple(chunk)
 
 
-# Each record's signature is checked once, as soon as its bytes are first seen.
-#
-# Records arrive many times: from a client, forwarded, in an append, and again after a change of
-# leader. They are identified by all their bytes, so a copy with another signature is another
-# record. A result is kept until the record is executed or refused, or for KEPT_TICKS, within limits
-# in records and bytes. A record whose result was dropped is checked again.
+CACHE_TTL_TICKS = 600
+"""Ticks for which a verified record stays cached if no block includes it."""
 
-KEPT_TICKS = 600
-"""Ticks for which a checked record is kept if no block takes it."""
-
-CHECKED_AT_ONCE = 250
-"""Limit of records in one request for checks. Execution continues with those that are answered."""
+VERIFY_BATCH_SIZE = 250
+"""Maximum number of records per `Verify` effect, so that execution can use early results."""
 
 
-_Question = tuple[bytes, list[Job]]
-"""A record's bytes, and its jobs: the signature first."""
+_VerifyRequest = tuple[bytes, list[Job]]
+"""A record's bytes and its verification jobs, the signature first."""
 
 
 @dataclass(slots=True)
-class _KnownRecord:
-    """A record that was seen. since_tick: when it came. logged: an entry has it and needs it."""
+class _CacheEntry:
+    """An entry of the verification cache.
 
-    candidate: Candidate
-    checked: bool
-    since_tick: int
-    logged: bool
-
-
-class Verification:
-    """Parsed records and the results of their checks, by the records' bytes.
-
-    Questions gather until `questions`.
-
-    Invariants: after `tick`, at most `records_max` checked records with at most `bytes_max` are
-    kept. `_known` is in order of arrival. `_bytes` counts all of it.
+    Attributes:
+        since_tick: When the record first arrived.
+        in_log: A log entry contains the record and needs the result.
     """
 
-    __slots__ = ("_bytes", "_bytes_max", "_known", "_records_max", "_tick", "_wanted")
+    candidate: Candidate
+    is_verified: bool
+    since_tick: int
+    in_log: bool
+
+
+class VerificationCache:
+    """Parsed records and their verification results, so that each is verified only once.
+
+    A record arrives many times: from a client, forwarded, in an append, and after a leader change.
+    The cache key is all of its bytes, so a copy with a different signature is a different record. A
+    result is cached until the record is executed or refused, or for CACHE_TTL_TICKS. An evicted
+    record is verified again.
+
+    Invariants: after `tick`, at most `records_max` verified records totalling `bytes_max` are
+    cached. `_entries` is in order of arrival, and `_bytes` is its total size.
+    """
+
+    __slots__ = ("_bytes", "_bytes_max", "_entries", "_records_max", "_requests", "_tick")
 
     def __init__(self, *, records_max: int, bytes_max: int) -> None:
-        self._known: dict[bytes, _KnownRecord] = {}
-        self._wanted: dict[Sender, list[_Question]] = {}
+        self._entries: dict[bytes, _CacheEntry] = {}
+        self._requests: dict[Sender, list[_VerifyRequest]] = {}
         self._records_max = records_max
         self._bytes_max = bytes_max
         self._bytes = 0
         self._tick = 0
 
-    def want(
+    def request(
         self,
         raw: bytes,
         parsed: Candidate | None = None,
         *,
         sender: Sender = "",
-        logged: bool = False,
+        in_log: bool = False,
     ) -> None:
-        """Ask for a check of a record's signature and attachment, unless that has happened.
+        """Request verification of a record's signature and attachment, unless already done.
 
-        parsed: the record, if it was parsed already. logged: an entry or block to be executed has
-        the record. Its signature is then asked for even if an earlier check still waits, because
-        others of its sender may be before it.
+        Args:
+            parsed: The record, if it is already parsed.
+            in_log: An entry or block to be executed contains the record. It is then requested again
+                even if an earlier request is outstanding, because that one may be queued behind
+                others from the same sender.
         """
-        known = self._known.get(raw)
-        if known is None:
-            parsed = parsed or candidate(raw)
-            known = _KnownRecord(parsed, parsed.record is None, self._tick, logged)
-            self._known[raw] = known
+        entry = self._entries.get(raw)
+        if entry is None:
+            parsed = parsed or parse_candidate(raw)
+            entry = _CacheEntry(parsed, parsed.record is None, self._tick, in_log)
+            self._entries[raw] = entry
             self._bytes += len(raw)
-        elif known.checked or known.logged or not logged:
-            known.logged |= logged
+        elif entry.is_verified or entry.in_log or not in_log:
+            entry.in_log |= in_log
             return
-        known.logged = logged
-        record = known.candidate.record
+        entry.in_log = in_log
+        record = entry.candidate.record
         if record is not None:
             jobs: list[Job] = [
                 SignatureJob(record.header.key, record.statement(), record.signature)
             ]
             if record.header.attached is not None and record.attached is not None:
                 jobs.append(AttachmentJob(record, record.attached))
-            self._wanted.setdefault(sender, []).append((raw, jobs))
+            self._requests.setdefault(sender, []).append((raw, jobs))
 
-    def questions(self) -> Iterator[tuple[Sender, list[_Question]]]:
-        """Return the records to check since the last call, by sender, with their jobs."""
-        wanted, self._wanted = self._wanted, {}
-        for sender, asked in wanted.items():
-            for at in range(0, len(asked), CHECKED_AT_ONCE):
-                yield sender, asked[at : at + CHECKED_AT_ONCE]
+    def take_requests(self) -> Iterator[tuple[Sender, list[_VerifyRequest]]]:
+        """Yield the requests made since the last call, in batches by sender."""
+        by_sender, self._requests = self._requests, {}
+        for sender, requests in by_sender.items():
+            for start in range(0, len(requests), VERIFY_BATCH_SIZE):
+                yield sender, requests[start : start + VERIFY_BATCH_SIZE]
 
-    def result(self, raw: bytes, *, valid: bool, fits: bool | None = None) -> None:
-        """Record whether a record's signature is valid, and its attachment fits, if it has one."""
-        known = self._known.get(raw)
-        if known is not None:
-            known.candidate = msgspec.structs.replace(
-                known.candidate, signature_valid=valid, attached_fits=fits
+    def set_result(
+        self, raw: bytes, *, valid: bool, attachment_matches: bool | None = None
+    ) -> None:
+        """Record whether the signature is valid and the attachment, if any, matches."""
+        entry = self._entries.get(raw)
+        if entry is not None:
+            entry.candidate = msgspec.structs.replace(
+                entry.candidate, signature_valid=valid, attachment_valid=attachment_matches
             )
-            known.checked = True
+            entry.is_verified = True
 
-    def checked(self, raw: bytes) -> Candidate | None:
-        """Return the candidate of these bytes, or None until its signature is checked."""
-        known = self._known.get(raw)
-        return known.candidate if known is not None and known.checked else None
+    def get_verified(self, raw: bytes) -> Candidate | None:
+        """Return the candidate for these bytes, or None until it is verified."""
+        entry = self._entries.get(raw)
+        return entry.candidate if entry is not None and entry.is_verified else None
 
-    def all_checked(self, raws: Iterable[bytes]) -> list[Candidate] | None:
-        """Return the candidates of all these bytes, or None while a check is missing."""
-        found: list[Candidate] = []
+    def get_all_verified(self, raws: Iterable[bytes]) -> list[Candidate] | None:
+        """Return the candidates for all these records, or None until all are verified."""
+        candidates: list[Candidate] = []
         for raw in raws:
-            known = self._known.get(raw)
-            if known is None or not known.checked:
+            entry = self._entries.get(raw)
+            if entry is None or not entry.is_verified:
                 return None
-            found.append(known.candidate)
-        return found
+            candidates.append(entry.candidate)
+        return candidates
 
-    def forget(self, raws: Iterable[bytes]) -> None:
-        """Forget executed records. If one comes again, it is checked again."""
+    def evict(self, raws: Iterable[bytes]) -> None:
+        """Evict executed records. One that arrives again is verified again."""
         for raw in raws:
-            if self._known.pop(raw, None) is not None:
+            if self._entries.pop(raw, None) is not None:
                 self._bytes -= len(raw)
 
-    def refuse(self, raw: bytes) -> None:
-        """Forget a refused record, unless an entry has it."""
-        known = self._known.get(raw)
-        if known is not None and not known.logged:
-            self.forget([raw])
+    def evict_refused(self, raw: bytes) -> None:
+        """Evict a refused record, unless a log entry contains it."""
+        entry = self._entries.get(raw)
+        if entry is not None and not entry.in_log:
+            self.evict([raw])
 
     def tick(self) -> None:
-        """Count a tick. Drop records that are too old, then the oldest beyond the limits.
+        """Evict expired records, then the oldest ones beyond the limits.
 
-        Records that are still being checked stay.
+        Records that are still being verified stay.
         """
         self._tick += 1
-        oldest_tick = self._tick - KEPT_TICKS
-        aged = takewhile(lambda each: each[1].since_tick <= oldest_tick, self._known.items())
-        self.forget([raw for raw, known in aged if known.checked])
-        if len(self._known) <= self._records_max and self._bytes <= self._bytes_max:
+        oldest_tick = self._tick - CACHE_TTL_TICKS
+        aged = takewhile(lambda item: item[1].since_tick <= oldest_tick, self._entries.items())
+        self.evict([raw for raw, entry in aged if entry.is_verified])
+        if len(self._entries) <= self._records_max and self._bytes <= self._bytes_max:
             return
-        records, size = len(self._known), self._bytes
-        gone: list[bytes] = []
-        for raw, known in self._known.items():
+        records, size = len(self._entries), self._bytes
+        evicted: list[bytes] = []
+        for raw, entry in self._entries.items():
             if records <= self._records_max and size <= self._bytes_max:
                 break
-            if known.checked:
-                gone.append(raw)
+            if entry.is_verified:
+                evicted.append(raw)
                 records -= 1
                 size -= len(raw)
-        self.forget(gone)
+        self.evict(evicted)
 
 
 class Mempool:
-    """Records under way at one node.
+    """The records in flight at one node.
 
-    out: takes the effects. Signature checks and forwarded records gather until `flush`.
+    Verification requests and forwarded records accumulate until `flush`.
     """
 
     def __init__(
@@ -491,267 +494,273 @@ class Mempool:
         node_id: NodeId,
         raft: Raft,
         chain: Chain,
-        limits: IntakeLimits,
-        out: EffectQueue,
+        limits: MempoolLimits,
+        effects: EffectQueue,
         send: Callable[[NodeId, PeerMessage], None],
     ) -> None:
         self._node_id = node_id
         self._raft = raft
         self._chain = chain
-        self._out = out
+        self._effects = effects
         self._send = send
-        self._verification = Verification(
+        self._verification = VerificationCache(
             records_max=limits.verified_records_max, bytes_max=limits.verified_bytes_max
         )
-        self._room = Capacity(limits.waiting)  # for what is in `_submitted` or `_waiting`
+        self._capacity = Capacity(limits.pending)  # for `_submitted` and `_pending`
         self._submitted: dict[bytes, Record] = {}
-        self._waiting = PendingRecords(resend_ticks=limits.waiting.resend_ticks)
+        self._pending = PendingRecords(resend_ticks=limits.pending.resend_ticks)
         self._forwarded = Capacity(limits.queue)
-        self._queue = Queue(limits.queue)
+        self._queue = ProposalQueue(limits.queue)
         self._to_forward: list[bytes] = []
         self._tick = 0
 
     @property
-    def idle(self) -> bool:
-        """True if no record of this node's clients is under way."""
-        return not len(self._waiting) and not self._submitted
+    def is_idle(self) -> bool:
+        """True if no record from this node's clients is in flight."""
+        return not len(self._pending) and not self._submitted
 
     @property
-    def queued(self) -> int:
+    def queued_count(self) -> int:
         """Number of records that this leader has yet to propose."""
         return len(self._queue)
 
     def tick(self) -> None:
-        """Resend records that have waited too long. Give up those that no block can accept now."""
+        """Resend overdue records, and reject those that have expired."""
         self._tick += 1
         if self._raft.leader is not None:
-            self._resend(self._waiting.overdue(tick=self._tick))
-        for record_id in self._waiting.expired(time_ms=self._chain.tip.time_ms):
-            self._settle_waiting(
-                record_id, ports.Rejected("expired", "no block took it in its window")
+            self._resend(self._pending.overdue(tick=self._tick))
+        for record_id in self._pending.expired(time_ms=self._chain.tip.time_ms):
+            self._settle_pending(
+                record_id, ports.Rejected("expired", "it expired before any block included it")
             )
         self._verification.tick()
 
     def _resend(self, overdue: Sequence[bytes]) -> None:
-        """Forward records again, except those whose nonce this node has learnt meanwhile.
+        """Forward records again, but reject those whose nonce has turned out to be used.
 
-        The leader drops these (`_enqueue`).
+        The leader would drop them (see `_enqueue`).
         """
-        left = []
+        remaining = []
         for raw in overdue:
             record = parse_record(raw)
-            if self._chain.repeats_expired(record):
+            if self._chain.reuses_expired_nonce(record):
                 refusal = ports.Rejected("replayed", record.header.nonce.hex())
-                self._settle_waiting(record.record_id, refusal)
+                self._settle_pending(record.record_id, refusal)
             else:
-                left.append(raw)
-        if left:
-            self._forward(left)
+                remaining.append(raw)
+        if remaining:
+            self._forward(remaining)
 
     def submit(self, record: Record, sender: ports.Sender = "") -> bytes | ports.Rejected:
-        """Take a record from a client of this node. Returns its id, or why it is refused."""
+        """Accept a record from a local client. Returns its id, or the reason for rejecting it."""
         raw = record.to_bytes()
-        if record.record_id in self._waiting or raw in self._submitted:
+        if record.record_id in self._pending or raw in self._submitted:
             return record.record_id
-        if not self._room.take(raw, raw, sender):
+        if not self._capacity.reserve(raw, raw, sender):
             return _BUSY
         self._submitted[raw] = record
         parsed = Candidate(record, "", signature_valid=False)
-        self._verification.want(raw, parsed, sender=sender)
-        if self._verification.checked(raw) is not None:
-            self._checked(raw)
+        self._verification.request(raw, parsed, sender=sender)
+        if self._verification.get_verified(raw) is not None:
+            self._process_verified(raw)
         return record.record_id
 
     def receive(self, sender: NodeId, raws: Sequence[bytes]) -> None:
-        """Queue another node's records, if this node leads. Refuse those without room."""
+        """Queue a peer's records if this node is the leader. Refuses those beyond its quota."""
         if self._raft.role is not Role.LEADER:
             return
-        left = []
+        refused_ids = []
         for raw in raws:
-            known = self._verification.checked(raw) or candidate(raw)
-            if known.record is not None and not self._check_forwarded(raw, known, sender):
-                left.append(known.record.record_id)
-        if left:
-            self._send(sender, ForwardRefused(tuple(left), retry_after_ms=1_000))
+            parsed_record = self._verification.get_verified(raw) or parse_candidate(raw)
+            if parsed_record.record is not None and not self._admit_forwarded(
+                raw, parsed_record, sender
+            ):
+                refused_ids.append(parsed_record.record.record_id)
+        if refused_ids:
+            self._send(sender, ForwardRefused(tuple(refused_ids), retry_after_ms=1_000))
 
-    def prepare(self, raws: Iterable[bytes]) -> None:
-        """Have the signatures of these records checked, unless that has happened."""
+    def prefetch(self, raws: Iterable[bytes]) -> None:
+        """Start verifying records that a log entry contains, unless already done."""
         for raw in raws:
-            self._verification.want(raw, logged=True)
+            self._verification.request(raw, in_log=True)
 
-    def adopt(self, raws: Sequence[bytes], parsed: Sequence[Candidate]) -> None:
-        """Have the signatures checked of records that were parsed elsewhere."""
-        for raw, known in zip(raws, parsed, strict=True):
-            self._verification.want(raw, known, logged=True)
+    def prefetch_parsed(self, raws: Sequence[bytes], parsed: Sequence[Candidate]) -> None:
+        """Start verifying records that were parsed elsewhere."""
+        for raw, parsed_record in zip(raws, parsed, strict=True):
+            self._verification.request(raw, parsed_record, in_log=True)
 
     def flush(self) -> None:
-        """End a turn: send the checks and the forwarded records that gathered in it."""
-        for sender, asked in self._verification.questions():
-            jobs = tuple(job for _, jobs in asked for job in jobs)
-            self._out.now(ports.Verify(jobs, partial(self._verified, asked), sender))
+        """End an iteration by emitting the accumulated verification requests and forwards."""
+        for sender, requests in self._verification.take_requests():
+            jobs = tuple(job for _, jobs in requests for job in jobs)
+            self._effects.emit(ports.Verify(jobs, partial(self._on_verified, requests), sender))
         if not self._to_forward:
             return
         forwarded, self._to_forward = self._to_forward, []
         leader = self._raft.leader
         if leader is not None and self._raft.role is not Role.LEADER:
-            once = list(dict.fromkeys(forwarded))
-            for part in chunks(once, records_max=FORWARD_RECORDS_MAX, bytes_max=RECORD_BYTES_MAX):
-                self._send(leader, Forward(part))
+            unique = list(dict.fromkeys(forwarded))
+            for chunk in chunks(
+                unique, records_max=FORWARD_RECORDS_MAX, bytes_max=RECORD_BYTES_MAX
+            ):
+                self._send(leader, Forward(chunk))
 
-    def _verified(self, asked: Sequence[_Question], results: Sequence[bool]) -> None:
-        answers = iter(results)
-        for raw, jobs in asked:
-            valid = next(answers)
-            fits = next(answers) if len(jobs) > 1 else None
-            self._verification.result(raw, valid=valid, fits=fits)
-            self._checked(raw)
+    def _on_verified(self, requests: Sequence[_VerifyRequest], results: Sequence[bool]) -> None:
+        remaining = iter(results)
+        for raw, jobs in requests:
+            valid = next(remaining)
+            attachment_matches = next(remaining) if len(jobs) > 1 else None
+            self._verification.set_result(raw, valid=valid, attachment_matches=attachment_matches)
+            self._process_verified(raw)
 
     def candidates(self, raws: Sequence[bytes]) -> list[Candidate] | None:
-        """Return the checked candidates of an entry's records, or None while a check is missing."""
-        found = self._verification.all_checked(raws)
-        if found is None:
-            self.prepare(raws)
-        return found
+        """Return the verified candidates of an entry's records, or None until all are verified."""
+        verified = self._verification.get_all_verified(raws)
+        if verified is None:
+            self.prefetch(raws)
+        return verified
 
-    def forget(self, raws: Iterable[bytes]) -> None:
-        """Forget the records of an old block that was executed."""
-        self._verification.forget(raws)
+    def evict(self, raws: Iterable[bytes]) -> None:
+        """Evict the records of a backfilled block from the verification cache."""
+        self._verification.evict(raws)
 
-    def _checked(self, raw: bytes) -> None:
-        """Continue with a record once its signature is checked: for its sender and its client."""
-        sender = self._forwarded.leave(raw)
+    def _process_verified(self, raw: bytes) -> None:
+        """Process a verified record, which may have been both forwarded and submitted locally."""
+        sender = self._forwarded.release(raw)
         if sender is not None:
             self._enqueue(raw, sender)
         record = self._submitted.get(raw)
         if record is None:
             return
-        found = self._verification.checked(raw)
-        place = self._chain.find(record)
-        if place is None and found is None:
-            self._verification.want(raw, Candidate(record, "", signature_valid=False))
+        verified = self._verification.get_verified(raw)
+        location = self._chain.find(record)
+        if location is None and verified is None:
+            self._verification.request(raw, Candidate(record, "", signature_valid=False))
             return
         del self._submitted[raw]
-        if place is not None:
-            self._settle(record.record_id, ports.Accepted(*place))
-        elif found is not None and not found.signature_valid:
-            detail = "the signature is not the key's over this header"
+        if location is not None:
+            self._settle(record.record_id, ports.Accepted(*location))
+        elif verified is not None and not verified.signature_valid:
+            detail = "the signature does not match the key and header"
             self._settle(record.record_id, ports.Rejected("bad-signature", detail))
-        elif self._chain.repeats_expired(record):
+        elif self._chain.reuses_expired_nonce(record):
             refusal = ports.Rejected("replayed", record.header.nonce.hex())
             self._settle(record.record_id, refusal)
         else:
-            if not self._waiting.add(record, raw, tick=self._tick):
-                self._room.leave(raw)  # the record waits already, in other bytes
+            if not self._pending.add(record, raw, tick=self._tick):
+                self._capacity.release(raw)  # already pending, with different bytes
             if self._raft.role is Role.LEADER:
-                self._queue.add(record.record_id, raw, self._node_id, items=_items(record))
+                self._queue.add(record.record_id, raw, self._node_id, items=_item_count(record))
             else:
                 self._to_forward.append(raw)
             return
-        self._room.leave(raw)
-        self._verification.refuse(raw)
+        self._capacity.release(raw)
+        self._verification.evict_refused(raw)
 
-    def leader_changed(self) -> None:
-        """Send all waiting records to a new leader, or to the leader over a new connection."""
+    def on_leader_changed(self) -> None:
+        """Resend all pending records after a leader change or a reconnection to the leader."""
         if self._raft.role is not Role.LEADER:
             self._queue.clear()
             self._forwarded.clear()
         if self._raft.leader is not None:
-            self._forward(self._waiting.resend_all(tick=self._tick))
+            self._forward(self._pending.resend_all(tick=self._tick))
 
     def take(self, *, records_max: int, bytes_max: int) -> list[tuple[bytes, bytes]]:
         """Return the next records to propose, as (id, bytes)."""
         return self._queue.take(records_max=records_max, bytes_max=bytes_max)
 
-    def give_back(self, taken: list[tuple[bytes, bytes]]) -> None:
-        """Put back records that could not be proposed."""
-        self._queue.give_back(taken)
+    def requeue(self, taken: list[tuple[bytes, bytes]]) -> None:
+        """Requeue records that could not be proposed."""
+        self._queue.requeue(taken)
 
-    def executed(
-        self, appended: Appended, raws: Sequence[bytes], candidates: Sequence[Candidate]
+    def on_executed(
+        self, appended: AppendedBlock, raws: Sequence[bytes], candidates: Sequence[Candidate]
     ) -> None:
-        """Finish the records of an executed block, and tell clients about theirs."""
-        self._verification.forget(raws)
+        """Release the records of an executed block, and settle those of local clients."""
+        self._verification.evict(raws)
         block = appended.block
-        self._queue.executed(each.record.record_id for each in candidates if each.record)
+        self._queue.on_executed(parsed.record.record_id for parsed in candidates if parsed.record)
         for index, record in enumerate(block.accepted, block.first_leaf_index):
-            if record.record_id in self._waiting:
+            if record.record_id in self._pending:
                 accepted = ports.Accepted(block.height, LeafIndex(index))
-                self._settle_waiting(record.record_id, accepted)
-        own = {
-            each.record.record_id
-            for raw, each in zip(raws, candidates, strict=True)
-            if block.refused and each.record and self._waiting.holds(each.record.record_id, raw)
+                self._settle_pending(record.record_id, accepted)
+        exact_matches = {
+            parsed.record.record_id
+            for raw, parsed in zip(raws, candidates, strict=True)
+            if block.refused
+            and parsed.record
+            and self._pending.contains_exact(parsed.record.record_id, raw)
         }
         for refused in block.refused:
-            if refused.record_id is None or refused.record_id not in self._waiting:
+            if refused.record_id is None or refused.record_id not in self._pending:
                 continue
-            place = self._chain.place_of(refused.record_id)
-            if place is None and refused.record_id not in own:
-                continue  # somebody's copy with another signature or attachment was refused
+            location = self._chain.locate(refused.record_id)
+            if location is None and refused.record_id not in exact_matches:
+                continue  # only a copy with a different signature or attachment was refused
             refusal = refused.refusal
-            self._settle_waiting(
+            self._settle_pending(
                 refused.record_id,
                 ports.Rejected(refusal.code, refusal.detail)
-                if place is None
-                else ports.Accepted(*place),
+                if location is None
+                else ports.Accepted(*location),
             )
 
-    def _settle_waiting(self, record_id: bytes, outcome: ports.Accepted | ports.Rejected) -> None:
-        raw = self._waiting.settle(record_id)
+    def _settle_pending(self, record_id: bytes, outcome: ports.Accepted | ports.Rejected) -> None:
+        raw = self._pending.settle(record_id)
         if raw is not None:
-            self._room.leave(raw)
-            self._verification.refuse(raw)
+            self._capacity.release(raw)
+            self._verification.evict_refused(raw)
             self._settle(record_id, outcome)
 
     def _settle(self, record_id: bytes, outcome: ports.Accepted | ports.Rejected) -> None:
-        """Tell the client, once everything before is durable."""
-        self._out.later(ports.Settled(record_id, outcome))
+        """Report the outcome to the client once all earlier writes are durable."""
+        self._effects.emit_when_durable(ports.Settled(record_id, outcome))
 
     def _forward(self, raws: Sequence[bytes]) -> None:
-        """Bring this node's checked records to the leader, which may be this node."""
+        """Pass this node's verified records to the leader, which may be this node."""
         if self._raft.role is not Role.LEADER:
             self._to_forward += raws
             return
         for raw in raws:
-            known = self._verification.checked(raw) or candidate(raw)
-            self._check_forwarded(raw, known, self._node_id)
+            parsed_record = self._verification.get_verified(raw) or parse_candidate(raw)
+            self._admit_forwarded(raw, parsed_record, self._node_id)
 
-    def _check_forwarded(self, raw: bytes, known: Candidate, sender: NodeId) -> bool:
-        """Queue a record once its signature is checked. Returns False if its sender has no room."""
+    def _admit_forwarded(self, raw: bytes, parsed_record: Candidate, sender: NodeId) -> bool:
+        """Queue a record once it is verified. Returns False if its sender's quota is exhausted."""
         if raw in self._forwarded:
             return True
-        if not self._forwarded.take(raw, raw, sender):
+        if not self._forwarded.reserve(raw, raw, sender):
             return False
-        self._verification.want(raw, known, sender=sender)
-        if self._verification.checked(raw) is not None:
-            self._checked(raw)
+        self._verification.request(raw, parsed_record, sender=sender)
+        if self._verification.get_verified(raw) is not None:
+            self._process_verified(raw)
         return True
 
     def _enqueue(self, raw: bytes, sender: ports.Sender) -> None:
-        """Queue a checked record if this node leads and the ledger does not have the record yet.
+        """Queue a verified record if this node is the leader and it is not yet in the ledger.
 
-        A record with the nonce of an expired one is dropped: nodes that joined by state might
-        accept it. Its client's node refuses it, or lets it expire.
+        A record that reuses the nonce of an expired one is dropped, because nodes that used state
+        sync might accept it. The submitting node rejects it or lets it expire.
         """
-        found = self._verification.checked(raw)
-        record = found.record if found is not None and found.signature_valid else None
+        verified = self._verification.get_verified(raw)
+        record = verified.record if verified is not None and verified.signature_valid else None
         queued = (
             record is not None
             and self._raft.role is Role.LEADER
             and self._chain.find(record) is None
-            and not self._chain.repeats_expired(record)
-            and self._queue.add(record.record_id, raw, sender, items=_items(record))
+            and not self._chain.reuses_expired_nonce(record)
+            and self._queue.add(record.record_id, raw, sender, items=_item_count(record))
         )
         if not queued:
-            self._verification.refuse(raw)
+            self._verification.evict_refused(raw)
 
 
-def _items(record: Record) -> int:
-    """Return the number of items that a record says to have."""
+def _item_count(record: Record) -> int:
+    """Return the number of attached items that a record declares."""
     attached = record.header.attached
     if attached is None or attached.form == "document":
         return 0
-    return min(attached.count, ITEMS_MAX)  # a record that names more is refused unhashed
+    return min(attached.count, ITEMS_MAX)  # a record with more is refused before hashing
 
 
-_BUSY = ports.Rejected("busy", "too many records are under way", retry_after_ms=1_000)
+_BUSY = ports.Rejected("busy", "too many records are in flight", retry_after_ms=1_000)

@@ -1,4 +1,4 @@
-"""Messages between nodes about the ledger, beside the messages of consensus.
+"""Peer messages about the ledger, which share a connection with the Raft messages.
 
 All are frozen and tagged, so that one decoder reads every message on a consensus connection.
 """
@@ -8,7 +8,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from consensus import messages as consensus_messages
-from consensus.types import Seal
+from consensus.types import Mac
 from ledger.blocks import BLOCK_HEADER_BYTES_MAX, ENTRY_RECORDS_MAX
 from ledger.checkpoints import CERTIFICATE_BYTES_MAX, SignedCheckpoint
 from ledger.codec import Decoder, Format
@@ -16,26 +16,26 @@ from ledger.records import RECORD_BYTES_MAX
 from ledger.types import Hash, Natural
 
 FORWARD_RECORDS_MAX = 1_000
-"""Limit of the records in one `Forward`."""
+"""Maximum number of records in one `Forward`."""
 
 COSIGNATURES_MAX = 1_000
-"""Limit of the signatures in one `Cosignatures`."""
+"""Maximum number of signatures in one `Cosignatures`."""
 
 BLOCKS_MAX = 512
-"""Limit of the blocks in one `CertifiedBlocks`."""
+"""Maximum number of blocks in one `CertifiedBlocks`."""
 
 RECORD_BYTES_MIN = 64
-"""Bytes that a record has at least, for its signature. They limit the records in one message."""
+"""Minimum size of a record: that of its signature. This bounds the records in one message."""
 
 PATH_MAX = 128
-"""Limit of the hashes in one consistency path."""
+"""Maximum number of hashes in one consistency proof."""
 
 MESSAGE_BYTES_MAX = 16 * 1024 * 1024
-"""Limit of one peer message, in bytes; greater than the largest append."""
+"""Maximum size of a peer message, which is greater than the largest append."""
 
 
 class Forward(Format, frozen=True, tag=100):
-    """Records for the leader to propose. Their submitter resends them until they are executed."""
+    """Records for the leader to propose. The submitter resends them until they are executed."""
 
     records: Annotated[
         tuple[Annotated[bytes, Meta(max_length=RECORD_BYTES_MAX)], ...],
@@ -44,7 +44,7 @@ class Forward(Format, frozen=True, tag=100):
 
 
 class ForwardRefused(Format, frozen=True, tag=101):
-    """Records that the leader cannot take now, because its queue is full."""
+    """Records that the leader cannot accept now, because its queue is full."""
 
     record_ids: Annotated[tuple[Hash, ...], Meta(max_length=FORWARD_RECORDS_MAX)]
     retry_after_ms: Natural
@@ -59,40 +59,44 @@ class Cosignatures(Format, frozen=True, tag=102):
 
 
 class CertificateAnnouncement(Format, frozen=True, tag=103):
-    """The newest certificate the sender knows (`ledger.checkpoints`)."""
+    """The latest certificate that the sender knows (`ledger.checkpoints`)."""
 
     certificate: Annotated[bytes, Meta(max_length=64 * 1024)]
 
 
 class PromiseResponse(Format, frozen=True, tag=104):
-    """The *receiver's* promises as the sender remembers them, in answer to `PromiseRequest`.
+    """The *receiver's* promises as recorded by the sender, in response to `PromiseRequest`.
 
-    The receiver believes only its own signature and its own seals (`node.replica.rollback_guard`).
+    The receiver trusts only its own signature and its own MACs (`node.replica.rollback_guard`).
 
-    checkpoint: the receiver's newest signature that the sender has. If it is above all that the
-    receiver knows to have signed, the receiver's store went backwards. term: the highest term in
-    which the receiver voted. match_term: term of the last entry that the receiver acknowledged, 0
-    if there is none. match: index of that entry. vote_seal: the receiver's seal on its vote.
-    match_seal: its seal on the acknowledgement.
+    Attributes:
+        checkpoint: The receiver's latest signature that the sender has. If it is above everything
+            that the receiver remembers signing, the receiver's store was rolled back.
+        term: The highest term in which the receiver voted.
+        match_term: The term of the last entry that the receiver acknowledged, or 0.
+        match: The index of that entry.
+        vote_mac: The receiver's MAC on its vote.
+        match_mac: The receiver's MAC on its acknowledgement.
     """
 
     checkpoint: SignedCheckpoint | None
     term: Natural
     match_term: Natural
     match: Natural
-    vote_seal: Seal = b""
-    match_seal: Seal = b""
+    vote_mac: Mac = b""
+    match_mac: Mac = b""
 
 
 class PromiseRequest(Format, frozen=True, tag=105):
-    """A starting node's question about its own promises. It takes part only after the answers."""
+    """A starting node's request for its own promises. It joins consensus after the responses."""
 
 
 class CertificateRequest(Format, frozen=True, tag=106):
-    """A request for the certificate of this height, or a later one.
+    """A request for the certificate at this height or a later one.
 
-    `CertificateAnnouncement` answers it, or `Cosignatures` from a node that has only its own
-    signature. For about a second, the receiver then sends its signatures to the sender at once.
+    The response is a `CertificateAnnouncement`, or `Cosignatures` from a node that has only its own
+    signature. For about a second afterwards, the receiver sends the requester its signatures
+    without delay.
     """
 
     height: Natural
@@ -101,7 +105,8 @@ class CertificateRequest(Format, frozen=True, tag=106):
 class BlocksRequest(Format, frozen=True, tag=107):
     """A request for the blocks after `height`, proved by a certificate.
 
-    tree_size: size of the sender's tree at `height`.
+    Attributes:
+        tree_size: Size of the sender's tree at `height`.
     """
 
     height: Natural
@@ -109,8 +114,12 @@ class BlocksRequest(Format, frozen=True, tag=107):
 
 
 class ServedBlock(Format, frozen=True):
-    """A block for a peer that is behind: its accepted records with attachments, and its header's
-    leaf."""
+    """A block in a block sync response.
+
+    Attributes:
+        records: The block's accepted records with their attachments.
+        header: The leaf data of the block's header.
+    """
 
     records: Annotated[
         tuple[
@@ -122,13 +131,16 @@ class ServedBlock(Format, frozen=True):
 
 
 class CertifiedBlocks(Format, frozen=True, tag=108):
-    """The blocks after `height` and their proof. Without blocks, the sender has none to offer.
+    """The blocks after `height` and their proof.
 
-    certificate: of the last block here or of a later one. It belongs to the first change of voters
-    after `height`, or else is the newest. path: RFC 9162 consistency path from the tree after the
-    last block here to the certificate's tree. path_before: consistency path from the tree size in
-    the request to the certificate's tree. With it, a receiver on another branch finds that out.
-    From an empty tree it is empty.
+    Attributes:
+        blocks: Empty if the sender has none to offer.
+        certificate: For the last block here or a later one: that of the first voter change after
+            `height`, or else the latest.
+        path: RFC 9162 consistency proof from the tree after the last block here to the
+            certificate's tree.
+        path_before: Consistency proof from the tree size in the request to the certificate's tree,
+            with which a receiver on a different branch detects the fork. Empty for an empty tree.
     """
 
     height: Natural
@@ -160,21 +172,21 @@ _SINCE_VERSION_2 = (
 )
 
 
-def is_known_to(message: PeerMessage, version: int) -> bool:
-    """Return True if a peer that speaks this protocol version knows this message.
+def is_supported(message: PeerMessage, version: int) -> bool:
+    """Return True if a peer with this protocol version supports this message.
 
-    `consensus.messages` decides that for messages of consensus.
+    For Raft messages, `consensus.messages` decides instead.
     """
     return version >= 2 or not isinstance(message, _SINCE_VERSION_2)
 
 
-_MADE_STALE: dict[type, str] = {
+_COALESCING_KEYS: dict[type, str] = {
     **dict.fromkeys((consensus_messages.Append, consensus_messages.SnapshotOffer), "append"),
     **dict.fromkeys(
-        (consensus_messages.AppendReply, consensus_messages.AppendRefused), "append answer"
+        (consensus_messages.AppendReply, consensus_messages.AppendRefused), "append reply"
     ),
     consensus_messages.Heartbeat: "heartbeat",
-    consensus_messages.HeartbeatReply: "heartbeat answer",
+    consensus_messages.HeartbeatReply: "heartbeat reply",
     **dict.fromkeys(
         (
             consensus_messages.PreVoteRequest,
@@ -186,13 +198,13 @@ _MADE_STALE: dict[type, str] = {
 }
 
 
-def stale_kind(message: object) -> str:
-    """Return the kind of older messages to the same peer that this message replaces, "" if none.
+def coalescing_key(message: object) -> str:
+    """Return the key under which this message supersedes older unsent ones, or "" if none.
 
-    If an append is replaced, the leader probes again for what the peer lacks. An acknowledgement
-    says how far the peer is.
+    Superseding is safe: the leader probes again for a dropped append, and acknowledgements are
+    cumulative.
     """
-    return _MADE_STALE.get(type(message), "")
+    return _COALESCING_KEYS.get(type(message), "")
 
 
 PEER_MESSAGE: Decoder[PeerMessage] = Decoder(

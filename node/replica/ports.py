@@ -1,35 +1,35 @@
-"""The boundary between replica and shell: all inputs and all effects of the replica.
+"""The boundary between the replica and the runtime: all of the replica's inputs and effects.
 
-The replica (`node.replica.replica`) is one synchronous object. The shell feeds it inputs by calling
-its methods, then takes its effects with `effects()` and carries them out. Nothing else crosses:
+The replica (`node.replica.replica`) is one synchronous, sans-I/O object. The runtime passes inputs
+by calling its methods, then collects its effects with `effects()` and carries them out.
 
-| input (method)                   | when                                                        |
-|----------------------------------|-------------------------------------------------------------|
-| `tick()`                         | every `tick_ms`                                             |
-| `receive(sender, message)`       | a peer message arrived, from an authenticated node          |
-| `connected(peer)`                | a connection to a peer came up                              |
-| `submit(record)`                 | a client of this node wants a record on the ledger          |
-| `certify_at_once()`              | a client waits for a certificate                            |
-| `read_barrier(token)`            | a client wants to read what is committed now                |
-| `verified(effect, results)`      | the jobs of a `Verify` effect are done                      |
-| `persisted(number)`              | the batch of a `Persist` effect is durable                  |
-| `hold()` … `release()`           | around inputs that came together: they share one turn       |
+| input (method)                | when                                                      |
+|-------------------------------|-----------------------------------------------------------|
+| `tick()`                      | every `tick_ms`                                           |
+| `receive(sender, message)`    | a message arrived from an authenticated peer              |
+| `on_connected(peer)`          | a connection to a peer was established                    |
+| `submit(record)`              | a local client submits a record to the ledger             |
+| `certify_eagerly()`           | a client is waiting for a certificate                     |
+| `read_barrier(token)`         | a client requests a linearizable read                     |
+| `on_verified(effect, results)`| the jobs of a `Verify` effect are done                    |
+| `on_persisted(number)`        | the batch of a `Persist` effect is durable                |
+| `hold()` … `release()`        | around inputs that arrived together, to share an iteration|
 
-| effect        | the shell must                                                                |
-|---------------|-------------------------------------------------------------------------------|
-| `Send`        | queue the message, late if `can_wait(effect)`; it may be lost                  |
-| `Persist`     | write the batch, synced, all or nothing; then `persisted(number)`; one at a time|
-| `Verify`      | do its jobs, anywhere (`check_all`); then `verified(effect, results)`          |
-| `Settled`     | tell those who wait for that record                                            |
-| `Executed`    | blocks are durable here: tell streams and gateways                             |
-| `Certified`   | every block up to that height is certified                                     |
-| `BarrierReady`| the reader may read                                                            |
-| `Alarm`       | tell the operator                                                              |
-| `MembersChanged` | connect to the members now, and to nobody else                              |
-| `KeySpent`    | mark it beside the key, for every later start                                  |
+| effect           | the runtime must                                                          |
+|------------------|---------------------------------------------------------------------------|
+| `Send`           | queue the message, which may be lost, or delayed if `can_delay(effect)`   |
+| `Persist`        | write and sync the batch atomically, one at a time; call `on_persisted`   |
+| `Verify`         | run the jobs, on any thread; call `on_verified`                           |
+| `Settled`        | notify the clients that are waiting for the record                        |
+| `Executed`       | notify streams and gateways that the blocks are durable here              |
+| `Certified`      | treat every block up to that height as certified                          |
+| `BarrierReady`   | let the read proceed                                                      |
+| `Alarm`          | notify the operator                                                       |
+| `MembersChanged` | connect to the current members, and to no other node                      |
+| `KeyDisabled`    | write a marker next to the key, for every later startup                   |
 
 `Settled`, `Executed` and `Certified` report only blocks that are durable on this node. Their
-signatures are durable at the signers, and here with the next batch
+signatures are durable at the signers, and become durable here with the next batch
 (`node.replica.effect_queue.EffectQueue`).
 """
 
@@ -52,7 +52,7 @@ class Clock(Protocol):
 
 
 class StoreReader(Protocol):
-    """A reader of what is durable. It sees whole batches only."""
+    """Read access to durable data. It never sees a partial batch."""
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value at `key`, or None."""
@@ -60,11 +60,11 @@ class StoreReader(Protocol):
     def scan(
         self, start: bytes, stop: bytes, *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield keys and values with start ≤ key < stop, in order of keys or in reverse."""
+        """Yield keys and values with start ≤ key < stop, in key order or in reverse."""
 
 
 class NodeSigner(Protocol):
-    """A signer that has this node's own keys and never shows them."""
+    """Signs with this node's keys without exposing them."""
 
     def sign_checkpoint(self, message: bytes) -> bytes:
         """Return the checkpoint key's Ed25519 signature, 64 bytes."""
@@ -72,8 +72,8 @@ class NodeSigner(Protocol):
     def sign_proposal(self, message: bytes) -> bytes:
         """Return the proposal key's Ed25519 signature, 64 bytes."""
 
-    def seal(self, message: bytes) -> bytes:
-        """Return a deterministic keyed digest of 32 bytes that only this node can make."""
+    def compute_mac(self, message: bytes) -> bytes:
+        """Return a deterministic 32-byte MAC that only this node can compute."""
 
 
 class SignatureChecker(Protocol):
@@ -83,21 +83,21 @@ class SignatureChecker(Protocol):
         """Return True if `signature` is `public_key`'s signature of `message`."""
 
 
-class Outside(msgspec.Struct, frozen=True):
-    """The parts of the outside that the replica may use."""
+class Environment(msgspec.Struct, frozen=True):
+    """The dependencies that are injected into the replica."""
 
     store: StoreReader
     clock: Clock
     signer: NodeSigner
-    check: SignatureChecker
+    verify_signature: SignatureChecker
 
 
 Sender = str | bytes
-"""A record's sender: the name of an app's token, another node's id, or "" for this node."""
+"""A record's sender: the name of an application's token, a peer's id, or "" for this node."""
 
 
 class SignatureJob(NamedTuple):
-    """One signature to check."""
+    """One signature to verify."""
 
     public_key: bytes
     message: bytes
@@ -105,7 +105,7 @@ class SignatureJob(NamedTuple):
 
 
 class AttachmentJob(NamedTuple):
-    """One record whose attached bytes to compare with its header and lines."""
+    """One attachment to verify against its record's header and receipt lines."""
 
     record: Record
     attached: bytes
@@ -115,9 +115,11 @@ Job = SignatureJob | AttachmentJob
 
 
 class Watermark(msgspec.Struct, frozen=True):
-    """The progress behind which a node must not fall, written beside its keys after each batch.
+    """The progress below which a node must never fall, written next to its keys after each batch.
 
-    batch_number: of the batch it belongs to. signed_height: highest checkpoint signed, 0 if none.
+    Attributes:
+        batch_number: The batch that it belongs to.
+        signed_height: Height of the highest checkpoint signed, or 0.
     """
 
     batch_number: int
@@ -127,10 +129,12 @@ class Watermark(msgspec.Struct, frozen=True):
 
 
 class Batch(msgspec.Struct, frozen=True):
-    """One synced write: all of it or nothing.
+    """One atomic, synced write.
 
-    number: 1, 2, 3 … over the store's whole life.
-    puts: new values by key. deletes: keys to remove. No key is in both.
+    Attributes:
+        number: 1, 2, 3 … over the store's lifetime.
+        puts: New values by key.
+        deletes: Keys to remove. None of them is in `puts`.
     """
 
     number: int
@@ -147,20 +151,22 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class Persist(msgspec.Struct, frozen=True):
-    """A batch to write. The next one comes only after `persisted(batch.number)`."""
+    """A batch to write. The next one is emitted only after `on_persisted(batch.number)`."""
 
     batch: Batch
 
 
 class Verify(msgspec.Struct, frozen=True):
-    """Signatures and attachments to check. The answer has one bool a job, in the same order.
+    """Signatures and attachments to verify. The result is one bool per job, in the same order.
 
-    take(results): continues where the question was asked; the replica calls it. sender: for whom
-    they are checked. This node's own come first, the others take turns.
+    Attributes:
+        callback: Receives the results. Only the replica calls it.
+        sender: On whose behalf the jobs run. This node's own jobs have priority, and other senders
+            are served round-robin.
     """
 
     jobs: tuple[Job, ...]
-    take: Callable[[Sequence[bool]], None]
+    callback: Callable[[Sequence[bool]], None]
     sender: Sender = ""
 
 
@@ -172,11 +178,13 @@ class Accepted(msgspec.Struct, frozen=True):
 
 
 class Rejected(msgspec.Struct, frozen=True):
-    """The outcome of a record that is not in the ledger. This node does not send it again.
+    """The outcome of a record that is not in the ledger. This node does not resend it.
 
-    While the record is valid, any member can hand it in again, and the ledger may accept it then.
-    code: a refusal code of the contracts, or one of `node.replica.replica`'s own.
-    retry_after_ms: time until another try makes sense; None if it does not.
+    Until the record expires, any member can resubmit it, and the ledger may then accept it.
+
+    Attributes:
+        code: A refusal code of the contracts or of the replica itself.
+        retry_after_ms: Time until a retry may succeed, or None if it will not.
     """
 
     code: str
@@ -192,27 +200,27 @@ class Settled(msgspec.Struct, frozen=True):
 
 
 class Executed(msgspec.Struct, frozen=True):
-    """News that the blocks first … last are executed and durable on this node; first ≤ last."""
+    """The blocks first … last are executed and durable on this node; first ≤ last."""
 
     first: Height
     last: Height
 
 
 class Certified(msgspec.Struct, frozen=True):
-    """News that every block up to `height` is certified, and durable on this node."""
+    """Every block up to `height` is certified, and durable on this node."""
 
     height: Height
 
 
 class BarrierReady(msgspec.Struct, frozen=True):
-    """The answer to a read barrier. height: None if there was no leader to ask; try again."""
+    """The result of a read barrier. If `height` is None, there was no leader; retry."""
 
     token: int
     height: Height | None
 
 
 class Alarm(msgspec.Struct, frozen=True):
-    """An alarm that an operator must look at. code: of `node.replica.alarms`."""
+    """An alarm for the operator. `code` is a key of `node.replica.alarms.ALARMS`."""
 
     code: str
     detail: str
@@ -222,13 +230,13 @@ class Alarm(msgspec.Struct, frozen=True):
 
 
 class MembersChanged(msgspec.Struct, frozen=True):
-    """News that `Replica.members`, or their addresses and keys in the state, have changed."""
+    """`Replica.members`, or their addresses or keys in the state, have changed."""
 
 
-class KeySpent(msgspec.Struct, frozen=True):
-    """An order never to use this key again. standing: a final one (`node.replica.rollback_guard`)."""
+class KeyDisabled(msgspec.Struct, frozen=True):
+    """This node's key must never be used again. `status` is the final `ReplicaStatus` value."""
 
-    standing: str
+    status: str
     detail: str
 
 
@@ -242,5 +250,5 @@ Effect = (
     | BarrierReady
     | Alarm
     | MembersChanged
-    | KeySpent
+    | KeyDisabled
 )

@@ -1,4 +1,4 @@
-"""The Raft log in the node's store, the node's checks of proposals, and its work as leader."""
+"""The replica's side of Raft: log storage, signing and validation of entries, and proposing."""
 
 from collections import deque
 from typing import TypeVar
@@ -10,7 +10,7 @@ from consensus import LogEntry as RaftEntry
 from consensus.ready import Unwritten
 from consensus.types import Tick
 from contracts import consortium
-from contracts.consortium import next_step
+from contracts.consortium import next_config_change
 from ledger import store_keys
 from ledger.blocks import ConfigChange, Entry, parse_entry
 from ledger.checkpoints import signatures_needed
@@ -22,24 +22,24 @@ from node.replica.chain import Chain
 from node.replica.cosigning import UNCERTIFIED_BLOCKS_MAX, Cosigner
 from node.replica.errors import StoreCorrupt
 from node.replica.mempool import Mempool
-from node.replica.ports import Clock, Outside, StoreReader
+from node.replica.ports import Clock, Environment, StoreReader
 from node.replica.write_buffer import WriteBuffer
 
 FUTURE_MS_MAX = 2_000
-"""Limit by which an entry's or a candidate's clock may be ahead of this node's, in milliseconds."""
+"""How far an entry's timestamp or a candidate's clock may be ahead of this node's clock."""
 
 COMMITTED_FUTURE_MS_MAX = 2 * 24 * 3_600_000
-"""Limit by which the time of an entry that its leader calls committed may be ahead, likewise.
+"""How far the timestamp of an entry that the leader reports as committed may be ahead.
 
-Beyond it, only a certificate counts, because the leader may lie (docs/internals/decisions/0017).
+Beyond this only a certificate counts, because the leader may be Byzantine
+(docs/internals/decisions/0017).
 """
 
 PAST_MS_MAX = 4_000
-"""Limit by which a candidate's clock may be behind this node's, in milliseconds.
+"""How far a candidate's clock may be behind this node's, including the message's transit time.
 
-It includes the message's transit time. Records may be further ahead of the ledger's time
-(`record-skew-ms`). Otherwise, after blocks of a leader with a slow clock, records with the right
-time would be from the future.
+Records may be further ahead of ledger time than this (`record-skew-ms`). Otherwise a leader with a
+slow clock would make correctly dated records appear to be from the future.
 """
 
 Value = TypeVar("Value")
@@ -50,14 +50,15 @@ _HARD_STATE = msgspec.msgpack.Decoder(HardState)
 _START = msgspec.msgpack.Decoder(EntryPoint)
 
 
-TRIM_STEP = 100
-"""Entries that are removed at a time, at least; fewer if fewer are kept."""
+COMPACTION_STEP = 100
+"""Minimum number of entries removed per compaction, unless fewer are retained."""
 
 
-class KeptEntries:
-    """Sizes of the committed entries that stay in the log for peers that are a little behind.
+class LogRetention:
+    """The log compaction policy: retains committed entries for peers that lag slightly.
 
-    entries_max, bytes_max: limits of these entries. When they have too many bytes, half of them go.
+    At most `entries_max` entries and `bytes_max` bytes are retained. Exceeding the byte limit drops
+    entries until half of it is free.
     """
 
     def __init__(self, *, entries_max: int, bytes_max: int) -> None:
@@ -65,32 +66,34 @@ class KeptEntries:
         self._bytes_max = bytes_max
         self._sizes: deque[tuple[int, int]] = deque()
         self._bytes_total = 0
-        self._too_many = 0
+        self._over_limit_index = 0
 
-    def committed(self, index: int, size: int) -> None:
-        """Add the size of the committed entry at `index`. Entries come in order."""
+    def add_committed(self, index: int, size: int) -> None:
+        """Record the size of the committed entry at `index`. Entries must be added in order."""
         self._sizes.append((index, size))
         self._bytes_total += size
         if len(self._sizes) > self._entries_max:
             self._bytes_total -= self._sizes.popleft()[1]
         if self._bytes_total > self._bytes_max:
             while self._bytes_total > self._bytes_max // 2:
-                self._too_many, size = self._sizes.popleft()
+                self._over_limit_index, size = self._sizes.popleft()
                 self._bytes_total -= size
 
-    def last_to_go(self, *, first: int, safe: int) -> int | None:
-        """Return the last entry to remove now, or None if there are too few for a write.
+    def compaction_index(self, *, first: int, safe: int) -> int | None:
+        """Return the last index to compact now, or None if too few entries justify a write.
 
-        first: the log's first entry. safe: the last entry that nobody needs.
+        Args:
+            first: Index of the log's first entry.
+            safe: Index of the last entry that is no longer needed.
         """
-        by_bytes = min(self._too_many, safe)
+        by_bytes = min(self._over_limit_index, safe)
         last = max(safe - self._entries_max, by_bytes)
-        step = min(TRIM_STEP, max(self._entries_max, 1))
+        step = min(COMPACTION_STEP, max(self._entries_max, 1))
         return last if last >= first + step - 1 or by_bytes >= first else None
 
 
 class RaftLog:
-    """The Raft log: entries and hard state over the write buffer (`consensus.log.LogStorage`)."""
+    """Stores Raft's entries and hard state in the write buffer (`consensus.log.LogStorage`)."""
 
     def __init__(self, buffer: WriteBuffer, store: StoreReader, *, ledger_id: bytes) -> None:
         self._buffer = buffer
@@ -110,7 +113,7 @@ class RaftLog:
         return read_hard_state(self._buffer.get(store_keys.HARD_STATE_MARK))
 
     def compacted(self) -> EntryPoint:
-        """Return the position before the first stored entry. A whole log's has the ledger id."""
+        """Return the position before the first entry. At index 0, its hash is the ledger id."""
         return self._start
 
     def last_index(self) -> int:
@@ -123,7 +126,7 @@ class RaftLog:
         return None if value is None else _decode(_LOGGED, value, f"Raft entry {index}")
 
     def write(self, unwritten: Unwritten) -> None:
-        """Add the data that consensus wants durable to the buffer's next batch."""
+        """Add Raft's unwritten state and entries to the next batch."""
         if unwritten.hard_state is not None:
             self._buffer.put(store_keys.HARD_STATE_MARK, _ENCODER.encode(unwritten.hard_state))
         for logged in unwritten.entries:
@@ -140,7 +143,7 @@ class RaftLog:
 
 
 def read_hard_state(value: bytes | None) -> HardState:
-    """Decode the hard state of a store. Raises StoreCorrupt."""
+    """Decode a stored hard state. Raises StoreCorrupt if it is unreadable."""
     return HardState() if value is None else _decode(_HARD_STATE, value, "hard state")
 
 
@@ -152,17 +155,19 @@ def _decode(decoder: msgspec.msgpack.Decoder[Value], value: bytes, what: str) ->
 
 
 class NodeProposals:
-    """This node's signatures and checks of proposals (`consensus.ready.Proposals`)."""
+    """Signs and validates Raft proposals with this node's keys (`consensus.ready.Proposals`)."""
 
-    def __init__(self, ledger_id: bytes, chain: Chain, log: RaftLog, outside: Outside) -> None:
+    def __init__(
+        self, ledger_id: bytes, chain: Chain, log: RaftLog, environment: Environment
+    ) -> None:
         self._ledger_id = ledger_id
         self._log = log
         self._chain = chain
-        self._outside = outside
+        self._environment = environment
 
     def sign(self, *, term: int, index: int, previous_hash: bytes, data: bytes) -> bytes:
         """Sign a proposal with the proposal key."""
-        return self._outside.signer.sign_proposal(
+        return self._environment.signer.sign_proposal(
             proposal_statement(
                 self._ledger_id, term=term, index=index, previous_hash=previous_hash, data=data
             )
@@ -180,7 +185,7 @@ class NodeProposals:
 
     def check(self, entry: RaftEntry, previous_hash: bytes) -> EntryVerdict:
         """Check that an entry is well formed, signed by its proposer and not from the future."""
-        proposer = consortium.node(self._chain.view, entry.proposer)
+        proposer = consortium.get_node(self._chain.view, entry.proposer)
         if proposer is None:
             return EntryVerdict.FORGED
         statement = proposal_statement(
@@ -190,52 +195,54 @@ class NodeProposals:
             previous_hash=previous_hash,
             data=entry.data,
         )
-        if not self._outside.check(proposer.description.proposal_key, statement, entry.signature):
+        if not self._environment.verify_signature(
+            proposer.description.proposal_key, statement, entry.signature
+        ):
             return EntryVerdict.FORGED
         try:
             content: Entry = parse_entry(entry.data)
         except Malformed:
             return EntryVerdict.FORGED
         time_ms = content.time_ms
-        if not self.is_early(time_ms) or time_ms <= self._time_before(entry, previous_hash):
+        if not self.is_early(time_ms) or time_ms <= self._previous_time_ms(entry, previous_hash):
             return EntryVerdict.ACCEPT
-        far = time_ms > self.now_ms() + COMMITTED_FUTURE_MS_MAX
-        return EntryVerdict.FAR_AHEAD if far else EntryVerdict.EARLY
+        is_far_ahead = time_ms > self.now_ms() + COMMITTED_FUTURE_MS_MAX
+        return EntryVerdict.FAR_AHEAD if is_far_ahead else EntryVerdict.EARLY
 
-    def _time_before(self, entry: RaftEntry, previous_hash: bytes) -> int:
-        """Return the time of the entry before, or 0 if this log does not hold it.
+    def _previous_time_ms(self, entry: RaftEntry, previous_hash: bytes) -> int:
+        """Return the timestamp of the preceding entry, or 0 if it is not in this log.
 
-        An entry that is not later does not advance the ledger's time.
+        An entry that is no later than its predecessor does not advance ledger time.
         """
-        before = self._log.entry(entry.index - 1)
-        if before is None or before.hash != previous_hash:
+        previous = self._log.entry(entry.index - 1)
+        if previous is None or previous.hash != previous_hash:
             return 0
-        return parse_entry(before.entry.data).time_ms
+        return parse_entry(previous.entry.data).time_ms
 
     def sign_term(self, term: int) -> bytes:
         """Sign the start of a term with the proposal key."""
-        return self._outside.signer.sign_proposal(term_statement(self._ledger_id, term))
+        return self._environment.signer.sign_proposal(term_statement(self._ledger_id, term))
 
     def check_term(self, *, voter: bytes, term: int, signature: bytes) -> bool:
-        """Return True if the voter signed that the term may begin."""
-        known = consortium.node(self._chain.view, voter)
-        return known is not None and self._outside.check(
-            known.description.proposal_key, term_statement(self._ledger_id, term), signature
+        """Return True if `signature` is the voter's consent to start the term."""
+        node = consortium.get_node(self._chain.view, voter)
+        return node is not None and self._environment.verify_signature(
+            node.description.proposal_key, term_statement(self._ledger_id, term), signature
         )
 
-    def seal(self, *, term: int, index: int) -> bytes:
-        """Return a digest of term and index, keyed with this node's secret."""
-        place = term.to_bytes(8, "big") + index.to_bytes(8, "big")
-        return self._outside.signer.seal(self._ledger_id + place)
+    def mac(self, *, term: int, index: int) -> bytes:
+        """Return this node's MAC of term and index."""
+        position = term.to_bytes(8, "big") + index.to_bytes(8, "big")
+        return self._environment.signer.compute_mac(self._ledger_id + position)
 
     def now_ms(self) -> int:
-        """Return this node's time."""
-        return self._outside.clock.now_ms()
+        """Return this node's Unix time in milliseconds."""
+        return self._environment.clock.now_ms()
 
     def is_early(self, time_ms: int) -> bool:
-        """Return True if a time is too far ahead of this node's clock.
+        """Return True if a timestamp is too far ahead of this node's clock.
 
-        Returns False for every time up to that of the newest executed block.
+        A timestamp up to that of the latest executed block is never too far ahead.
         """
         return time_ms > max(self.now_ms() + FUTURE_MS_MAX, self._chain.tip.time_ms)
 
@@ -244,31 +251,33 @@ class NodeProposals:
         return time_ms < self.now_ms() - PAST_MS_MAX
 
 
-# As leader, this node proposes the empty entry of its term, then the queued records.
-#
-# The block time is the leader's clock and never goes back: a new leader begins at the time of the
-# newest entry in its log.
-#
-# Voters elect nobody whose clock is ahead of theirs. They elect a candidate whose clock is behind
-# only if there is no other. So a leader's clock is right by a majority when its term begins. If it
-# leaps later, the leader steps down before it proposes with it (docs/internals/decisions/0008). If
-# it leapt ahead, all others would refuse its entry until time has caught up with it. A node that
-# holds such an entry can neither be outvoted by fewer than a majority nor drop it. If it leapt
-# back, the ledger's time would stand still, and records with the right time would be from the
-# future.
-
 RECENT_BLOCKS = 1_000
-"""Limit of blocks by which a checkpoint may be behind the tip to show that its node keeps up."""
+"""How far a node's latest signed checkpoint may lag the tip for it to count as caught up."""
 
 
 class Proposer:
-    """The leader's work: it proposes entries while this node leads.
+    """Proposes entries while this node is the leader.
 
-    records_max, bytes_max: limits of one entry. in_flight_max: uncommitted entries before records
-    gather. patience_ticks: time for another voter to take over.
+    It proposes the empty entry of its term, then the queued records. After an entry without records
+    (`_empty_entry_index`), records wait until that entry has executed, because it may change the
+    voters (`consensus.leader`, rule 8).
 
-    `_bare`: index of its newest entry without records. Later records wait until that has executed,
-    because it may change the voters (`consensus.leader`, rule 8).
+    A block's time is the leader's clock and never decreases: a new leader starts at the time of the
+    last entry in its log. Voters never elect a candidate whose clock is ahead of theirs, and elect
+    one whose clock is behind only as a last resort. A majority thus agrees with the leader's clock
+    when its term begins.
+
+    If the clock jumps later, the leader steps down before proposing with it
+    (docs/internals/decisions/0008). After a forward jump, all others would refuse its entry until
+    time has caught up, and a node with such an entry can neither drop it nor be outvoted by fewer
+    than a majority. After a backward jump, ledger time would stop, and correctly dated records
+    would appear to be from the future.
+
+    Args:
+        records_max: Maximum number of records per entry.
+        bytes_max: Maximum size of an entry.
+        in_flight_max: Uncommitted entries at which records accumulate instead.
+        transfer_timeout_ticks: Time allowed for a leadership transfer.
     """
 
     def __init__(
@@ -276,116 +285,116 @@ class Proposer:
         *,
         raft: Raft,
         chain: Chain,
-        intake: Mempool,
-        cosigning: Cosigner,
+        mempool: Mempool,
+        cosigner: Cosigner,
         clock: Clock,
         records_max: int,
         bytes_max: int,
         in_flight_max: int,
-        patience_ticks: Tick,
+        transfer_timeout_ticks: Tick,
     ) -> None:
         self._raft = raft
         self._chain = chain
-        self._intake = intake
-        self._cosigning = cosigning
+        self._mempool = mempool
+        self._cosigner = cosigner
         self._clock = clock
         self._records_max = records_max
         self._bytes_max = bytes_max
         self._in_flight_max = in_flight_max
-        self._patience_ticks = patience_ticks
-        self._handing_over_ticks = 0
-        self._leads_term = 0
-        self._bare = 0
+        self._transfer_timeout_ticks = transfer_timeout_ticks
+        self._transfer_ticks = 0
+        self._started_term = 0
+        self._empty_entry_index = 0
         self._last_time_ms = chain.tip.time_ms
-        self._read_ms = clock.now_ms()
-        self._leapt_term = -1
+        self._last_clock_ms = clock.now_ms()
+        self._clock_jump_term = -1
         self._next_step: tuple[int, ConfigChange | None] = (-1, None)
 
     def propose(self) -> bool:
-        """Propose what is due. Returns True if there was something."""
+        """Propose the next entry, if one is due. Returns True if one was proposed."""
         raft = self._raft
         if raft.role is not Role.LEADER:
             return False
-        if self._leads_term != raft.term:
-            if self._has_leapt():
+        if self._started_term != raft.term:
+            if self._has_clock_jumped():
                 return False
-            self._last_time_ms = max(self._last_time_ms, self._newest_time_ms())
+            self._last_time_ms = max(self._last_time_ms, self._last_entry_time_ms())
             if not self._propose(None, ()):
                 return False
-            self._leads_term = raft.term
+            self._started_term = raft.term
             return True
-        step = self._due()
-        if (step is None and not self._intake.queued) or self._has_leapt():
+        step = self._due_config_change()
+        if (step is None and not self._mempool.queued_count) or self._has_clock_jumped():
             return False
         if step is not None and self._propose(step, ()):
             return True
-        if not self._intake.queued:
+        if not self._mempool.queued_count:
             return False
-        if self._chain.tip.height - self._cosigning.certified_height >= UNCERTIFIED_BLOCKS_MAX:
+        if self._chain.tip.height - self._cosigner.certified_height >= UNCERTIFIED_BLOCKS_MAX:
             return False
         if raft.last_index - raft.commit_index >= self._in_flight_max:
             return False
-        if raft.applied_index < self._bare:
+        if raft.applied_index < self._empty_entry_index:
             return False
-        taken = self._intake.take(records_max=self._records_max, bytes_max=self._bytes_max)
+        taken = self._mempool.take(records_max=self._records_max, bytes_max=self._bytes_max)
         if self._propose(None, tuple(raw for _, raw in taken)):
             return True
-        self._intake.give_back(taken)
+        self._mempool.requeue(taken)
         return False
 
     def tick(self) -> None:
-        """Count a tick. Step down if this node's clock leapt."""
-        if self._has_leapt():
-            self._raft.abdicate()
-        if self._handing_over_ticks:
-            self._handing_over_ticks += 1
+        """Advance one tick, and step down if this node's clock has jumped."""
+        if self._has_clock_jumped():
+            self._raft.step_down()
+        if self._transfer_ticks:
+            self._transfer_ticks += 1
         if self._raft.role is not Role.LEADER:
-            self._handing_over_ticks = 0
+            self._transfer_ticks = 0
 
-    def _has_leapt(self) -> bool:
-        """Return True if the clock leapt within this term.
+    def _has_clock_jumped(self) -> bool:
+        """Return True if the clock has jumped during this term.
 
-        A leap is a difference of more than others tolerate since the last reading, a tick ago at
-        most. A process that was paused for so long counts too.
+        A jump is a change of more than peers tolerate since the last reading, at most a tick ago. A
+        process that was paused for that long counts too.
         """
         now_ms = self._clock.now_ms()
-        if abs(now_ms - self._read_ms) > FUTURE_MS_MAX:
-            self._leapt_term = self._raft.term
-        self._read_ms = now_ms
-        return self._leapt_term == self._raft.term
+        if abs(now_ms - self._last_clock_ms) > FUTURE_MS_MAX:
+            self._clock_jump_term = self._raft.term
+        self._last_clock_ms = now_ms
+        return self._clock_jump_term == self._raft.term
 
-    def abdicate(self) -> None:
-        """Step down at once. An heir that holds the whole log campaigns at once."""
-        heir = self._heir()
-        if heir is not None:
-            self._raft.transfer(heir)
-        self._raft.abdicate()
+    def step_down(self) -> None:
+        """Step down immediately. A successor with the complete log campaigns at once."""
+        successor = self._choose_successor()
+        if successor is not None:
+            self._raft.transfer(successor)
+        self._raft.step_down()
 
-    def hand_over(self) -> None:
-        """Hand over to the heir once it holds the whole log. Step down if that takes too long."""
-        if not self._handing_over_ticks:
-            heir = self._heir()
-            if heir is not None and self._raft.transfer(heir) is None:
-                self._handing_over_ticks = 1
-        if not 0 < self._handing_over_ticks <= self._patience_ticks:
-            self._raft.abdicate()
+    def transfer_leadership(self) -> None:
+        """Transfer leadership once the successor has the complete log, or step down on timeout."""
+        if not self._transfer_ticks:
+            successor = self._choose_successor()
+            if successor is not None and self._raft.transfer(successor) is None:
+                self._transfer_ticks = 1
+        if not 0 < self._transfer_ticks <= self._transfer_timeout_ticks:
+            self._raft.step_down()
 
-    def _heir(self) -> NodeId | None:
-        """Return the voter with most of the log among those that answered lately, or None."""
+    def _choose_successor(self) -> NodeId | None:
+        """Return the recently active voter with the longest matching log, or None."""
         raft = self._raft
         best: tuple[int, NodeId] | None = None
         for node in raft.configuration.voters:
             progress = raft.progress(node)
-            if progress is not None and progress.is_active(self._patience_ticks):
+            if progress is not None and progress.is_active(self._transfer_timeout_ticks):
                 best = max(best or (0, node), (progress.match, node))
         return None if best is None else best[1]
 
-    def _due(self) -> ConfigChange | None:
+    def _due_config_change(self) -> ConfigChange | None:
         """Return the step into or out of a joint configuration that may be proposed now.
 
-        Into it: once as many of the new set have signed a recent checkpoint, and answer now, as a
-        certificate needs of them. So the ledger does not wait for nodes that lack it or are down.
-        Out of it: once the block that entered it is certified.
+        Entering requires a certificate quorum of the new voters to be responsive and to have signed
+        a recent checkpoint, so that the ledger does not wait for nodes that are behind or down.
+        Leaving requires the block that entered the joint configuration to be certified.
         """
         step = self._step_after_tip()
         if step is None:
@@ -393,30 +402,32 @@ class Proposer:
         if self._raft.applied_index < self._raft.last_index:
             return None
         if step.action == "leave-joint":
-            return step if self._cosigning.uncertified_change() is None else None
+            return step if self._cosigner.uncertified_change() is None else None
         recent = self._chain.tip.height - RECENT_BLOCKS
         ready = sum(
-            self._answers(node) and self._cosigning.has_signed(node, since=recent)
+            self._is_responsive(node) and self._cosigner.has_signed(node, since=recent)
             for node in step.incoming
         )
-        needed = signatures_needed(len(step.incoming), lying_voters=self._chain.lying_voters)
+        needed = signatures_needed(
+            len(step.incoming), byzantine_voters=self._chain.byzantine_voters
+        )
         return step if ready >= needed else None
 
-    def _answers(self, node: NodeId) -> bool:
-        """Return True if a node is this one, or has followed it in this term and answered lately.
+    def _is_responsive(self, node: NodeId) -> bool:
+        """Return True for this node, and for a follower in this term that responded recently.
 
-        One without a vote is asked once in an election timeout.
+        A learner is contacted only once per election timeout.
         """
         progress = self._raft.progress(node)
         if progress is None:
             return True
-        return progress.match > 0 and progress.is_active(Tick(2 * self._patience_ticks))
+        return progress.match > 0 and progress.is_active(Tick(2 * self._transfer_timeout_ticks))
 
     def _step_after_tip(self) -> ConfigChange | None:
-        """Return `next_step` as of the tip. It is computed once a block."""
+        """Return `next_config_change` as of the tip, cached per block."""
         height = self._chain.tip.height
         if self._next_step[0] != height:
-            self._next_step = (height, next_step(self._chain.view, self._chain.tip.voters))
+            self._next_step = (height, next_config_change(self._chain.view, self._chain.tip.voters))
         return self._next_step[1]
 
     def _propose(self, step: ConfigChange | None, records: tuple[bytes, ...]) -> bool:
@@ -426,10 +437,10 @@ class Proposer:
         if isinstance(outcome, ProposalRefused):
             return False
         if not records:
-            self._bare = outcome
+            self._empty_entry_index = outcome
         return True
 
-    def _newest_time_ms(self) -> int:
+    def _last_entry_time_ms(self) -> int:
         last = self._raft.last_index
         if last <= self._chain.tip.height:
             return self._chain.tip.time_ms

@@ -1,18 +1,18 @@
-"""The replica: consensus, contracts and ledger joined into one deterministic, synchronous object.
+"""The replica: consensus, contracts and ledger combined into one deterministic state machine.
 
-`node.replica.ports` lists the inputs and effects. Production and the simulator run this very file.
-Nearly every input ends in one *turn* (see `receive`). It repeats these steps until nothing changes,
-or until others should get its messages before it goes on (`has_more`):
+`node.replica.ports` lists its inputs and effects. Production and the simulator run the same code.
+Nearly every input ends with one *iteration* of the main loop. An iteration repeats these steps
+until nothing changes, or until it pauses to let outgoing messages leave (`has_more`):
 
-    1. take what consensus has ready: messages, committed entries, confirmed reads, evidence
-    2. execute committed entries, or certified blocks, whose signatures are checked (`execution`);
-       sign the new checkpoints (`cosigning`)
-    3. as leader, propose what is queued, or the next step of a change of voters (`raft`)
-    4. hand over one batch, if none is in flight: log, hard state, blocks, state, signatures
+1. Collect Raft's output: messages, committed entries, confirmed reads and evidence.
+2. Execute the committed entries or certified blocks whose signatures are verified (`execution`),
+   and sign the new checkpoints (`cosigning`).
+3. As leader, propose queued records or the next step of a voter change (`raft`).
+4. Unless a batch is in flight, emit one with the log, hard state, blocks, state and signatures.
 
-Effects that depend on a batch (settled records, own signatures, news of blocks and certificates)
-wait in `node.replica.chain` until `persisted()`. A node whose key is spent (`standing`) takes no
-more turns. It only writes down what it found.
+Effects that depend on a batch (record outcomes, own signatures, executed and certified blocks) wait
+in `node.replica.effect_queue` until `on_persisted()`. A replica with a final `status` stops
+iterating and only persists what it has found.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,7 +20,7 @@ from functools import partial
 
 from consensus import Raft, Ready, Role, messages
 from consensus.ready import NOTHING, ReadState
-from contracts.consortium import RulesUnknown, setting
+from contracts.consortium import UnsupportedRules, get_setting
 from contracts.refusals import Refusal
 from contracts.state_machine import Candidate
 from ledger import store_keys
@@ -30,13 +30,13 @@ from ledger.records import Record
 from ledger.types import Height, NodeId
 from node.replica import ports
 from node.replica.backfill import Backfill
-from node.replica.block_sync import BlockServer, BlockSync, Contradicted, ProvedBlock
+from node.replica.block_sync import BlockServer, BlockSync, CertificateConflict, VerifiedBlock
 from node.replica.chain import Chain
 from node.replica.cosigning import Cosigner
 from node.replica.effect_queue import EffectQueue
 from node.replica.errors import StateSyncDiverged
-from node.replica.evidence import of_consensus
-from node.replica.execution import Execution, Membership
+from node.replica.evidence import from_consensus
+from node.replica.execution import Executor, Membership
 from node.replica.mempool import Mempool
 from node.replica.messages import (
     BlocksRequest,
@@ -49,30 +49,29 @@ from node.replica.messages import (
     PeerMessage,
     PromiseRequest,
     PromiseResponse,
-    is_known_to,
+    is_supported,
 )
 from node.replica.nonce_filter import NonceFilter
 from node.replica.ports import BarrierReady
-from node.replica.raft import KeptEntries, NodeProposals, Proposer, RaftLog
+from node.replica.raft import LogRetention, NodeProposals, Proposer, RaftLog
 from node.replica.rollback_guard import (
     PeerPromises,
     ReplicaStatus,
     RollbackCheck,
-    at_start,
-    is_harmless,
-    promises,
+    initial_status,
+    is_allowed_when_final,
+    promises_in,
 )
 from node.replica.settings import ReplicaSettings
 from node.replica.write_buffer import WriteBuffer
 
-# Linearizable reads under way. A confirmed read waits until its index is executed and durable.
-#
-# While a disk is slow, reads are confirmed faster than they can run. Beyond `reads_max` no read
-# waits, and the client is told to ask again.
 
+class ReadBarriers:
+    """Linearizable reads that Raft has confirmed, waiting until their index is durable here.
 
-class Barriers:
-    """Confirmed reads with the height that each has to see, at most `reads_max`."""
+    On a slow disk, reads are confirmed faster than they can run. Beyond `reads_max` waiting reads,
+    the client is told to retry (backpressure).
+    """
 
     __slots__ = ("_reads_max", "_waiting")
 
@@ -80,15 +79,15 @@ class Barriers:
         self._reads_max = reads_max
         self._waiting: list[tuple[int, int]] = []
 
-    def confirmed(self, read: ReadState) -> list[BarrierReady]:
-        """Let a confirmed read wait. Returns a refusal if it is not confirmed or too many wait."""
+    def add(self, read: ReadState) -> list[BarrierReady]:
+        """Queue a read. Returns a refusal if Raft did not confirm it or the queue is full."""
         if read.index is None or len(self._waiting) >= self._reads_max:
             return [BarrierReady(read.token, None)]
         self._waiting.append((read.index, read.token))
         return []
 
     def release(self, height: int) -> list[BarrierReady]:
-        """Return the reads that may run, because everything up to `height` is durable."""
+        """Return the reads that may run now that everything up to `height` is durable."""
         if not self._waiting:
             return []
         ready = [
@@ -97,31 +96,31 @@ class Barriers:
         self._waiting = [(index, token) for index, token in self._waiting if index > height]
         return ready
 
-    def refuse(self) -> list[BarrierReady]:
+    def refuse_all(self) -> list[BarrierReady]:
         """Refuse all waiting reads."""
         refused = [BarrierReady(token, None) for _, token in self._waiting]
         self._waiting = []
         return refused
 
 
-REST_TICKS_MAX = 10
-"""Limit of the ticks that an idle node may count together."""
+IDLE_TICKS_MAX = 10
+"""Maximum number of ticks that the runtime may coalesce for an idle node."""
 
 LEARNERS_SIGN_TICKS = 100
-"""Ticks between two signatures of a node without a vote (a learner): 5 s at 50 ms a tick.
+"""Ticks between two signatures of a learner: 5 s at 50 ms per tick.
 
-A voter normally signs every block. After a pause it signs the voter changes and the newest block.
+A voter normally signs every block. After a gap, it signs the voter changes and the latest block.
 """
 
-CERTIFICATE_WANTED_TICKS = 20
+CERTIFICATE_REQUEST_TICKS = 20
 """Ticks between two requests for a missing certificate."""
 
-AT_ONCE_TICKS = 20
-"""Ticks for which a node certifies each block at once after a client has waited."""
+EAGER_TICKS = 20
+"""Ticks for which a node certifies every block immediately after a client has waited."""
 
 
 class Replica:
-    """One node's replica. The module describes its turn, `node.replica.ports` its boundary."""
+    """One node's replica. See the module for its main loop, and `ports` for its interface."""
 
     def __init__(
         self,
@@ -135,508 +134,533 @@ class Replica:
         check: ports.SignatureChecker,
         random_ticks: Callable[[int], int],
         settings: ReplicaSettings,
-        key_spent: ReplicaStatus | None = None,
-        kept_nonces: bytearray | None = None,
+        key_disabled: ReplicaStatus | None = None,
+        saved_nonces: bytearray | None = None,
     ) -> None:
-        """Open the ledger in the store, or begin from genesis. Raises StoreCorrupt, LogBroken.
+        """Open the ledger in the store, or initialize it from genesis.
 
-        key_spent: why the key must not be used any more, if so. kept_nonces: for `NonceFilter`.
+        Args:
+            key_disabled: The status that disabled this node's key, if any.
+            saved_nonces: A `NonceFilter.snapshot` from the previous run.
+
+        Raises:
+            StoreCorrupt: The store is damaged or belongs to a different ledger.
+            LogBroken: The stored Raft log is inconsistent.
         """
         self._ledger_id = genesis.ledger_id
         self._node_id = node_id
         self._settings = settings
         self._buffer = WriteBuffer(store, last_batch_number=last_batch_number)
         size_bytes = settings.nonce_filter_bytes
-        self.nonces = NonceFilter(store, size_bytes=size_bytes, kept=kept_nonces)
+        self.nonces = NonceFilter(store, size_bytes=size_bytes, saved=saved_nonces)
         self.chain = Chain(
             genesis,
             self._buffer,
             nonces=self.nonces,
-            late_max=settings.late_max,
-            rules_known=settings.rules_known,
+            dirty_pages_max=settings.dirty_pages_max,
+            rules_version_max=settings.rules_version_max,
         )
-        self._outside = ports.Outside(store, clock, signer, check)
+        self._environment = ports.Environment(store, clock, signer, check)
         self._log = RaftLog(self._buffer, store, ledger_id=self._ledger_id)
-        self._kept = KeptEntries(
-            entries_max=settings.log_entries_kept, bytes_max=settings.log_bytes_kept
+        self._log_retention = LogRetention(
+            entries_max=settings.log_entries_retained, bytes_max=settings.log_bytes_retained
         )
-        self._proposals = NodeProposals(self._ledger_id, self.chain, self._log, self._outside)
-        self._cosigning = Cosigner(
+        self._proposals = NodeProposals(self._ledger_id, self.chain, self._log, self._environment)
+        self._cosigner = Cosigner(
             ledger_id=self._ledger_id,
             node_id=node_id,
             chain=self.chain,
             buffer=self._buffer,
-            outside=self._outside,
+            environment=self._environment,
         )
-        self._membership = Membership(node_id, self.chain, self._cosigning)
+        self._membership = Membership(node_id, self.chain, self._cosigner)
         self.raft = self._open_raft(random_ticks)
         self._block_server = BlockServer(store, self.chain, self._send)
-        self._catching_up = BlockSync(self._ledger_id, node_id, self.chain, check)
-        self._out = EffectQueue(self._cosigning.reached())
-        self._intake, self._leading, self._execution = self._parts()
-        self._history = self._open_history(genesis)
-        self._barriers = Barriers(reads_max=settings.consensus.reads_max)
+        self._block_sync = BlockSync(self._ledger_id, node_id, self.chain, check)
+        self._effects = EffectQueue(self._cosigner.pending_progress())
+        self._mempool, self._proposer, self._executor = self._build_components()
+        self._backfill = self._open_backfill(genesis)
+        self._barriers = ReadBarriers(reads_max=settings.consensus.reads_max)
         self._known_leader: NodeId | None = None
         self._ticks = 0
         self._is_busy = True
-        self._at_once_until: dict[NodeId, int] = {}  # ticks, by node, this one included
+        self._eager_until: dict[NodeId, int] = {}  # tick by node, including this one
         self._seen_index = 0
-        self._versions: dict[NodeId, int] = {}
+        self._peer_versions: dict[NodeId, int] = {}
         self._raft_write_in_flight = False
-        self._held = self._turn_due = False
-        self._memory = PeerPromises(self._buffer, self._cosigning.newest_of)
-        self._cosigning.remember(self._memory.load(store))
-        standing = at_start(self._buffer.get(store_keys.STANDING_MARK), key_spent)
-        if not standing.is_final and setting(self.chain.view, "rules") > settings.rules_known:
-            standing = ReplicaStatus.OUTDATED
-        self._asking = RollbackCheck(node_id, voters=self.chain.tip.voters, standing=standing)
+        self._is_deferring = self._iteration_due = False
+        self._peer_promises = PeerPromises(self._buffer, self._cosigner.latest_signature)
+        self._cosigner.restore_peer_signatures(self._peer_promises.load(store))
+        status = initial_status(self._buffer.get(store_keys.KEY_DISABLED_MARK), key_disabled)
+        if (
+            not status.is_final
+            and get_setting(self.chain.view, "rules") > settings.rules_version_max
+        ):
+            status = ReplicaStatus.OUTDATED
+        self._rollback_check = RollbackCheck(node_id, voters=self.chain.tip.voters, status=status)
 
-    def _open_history(self, genesis: GenesisFile) -> Backfill:
+    def _open_backfill(self, genesis: GenesisFile) -> Backfill:
         return Backfill(
             genesis=genesis,
             node_id=self._node_id,
             chain=self.chain,
             buffer=self._buffer,
-            outside=self._outside,
+            environment=self._environment,
             nonces=self.nonces,
-            intake=self._intake,
-            late_max=self._settings.late_max,
+            mempool=self._mempool,
+            dirty_pages_max=self._settings.dirty_pages_max,
         )
 
-    def _parts(self) -> tuple[Mempool, Proposer, Execution]:
-        """Make the parts that work on chain and core: for records, as leader and for execution."""
+    def _build_components(self) -> tuple[Mempool, Proposer, Executor]:
+        """Build the components that depend on both the chain and Raft."""
         settings = self._settings
-        intake = Mempool(
+        mempool = Mempool(
             node_id=self._node_id,
             raft=self.raft,
             chain=self.chain,
-            limits=settings.intake,
-            out=self._out,
+            limits=settings.mempool,
+            effects=self._effects,
             send=self._send,
         )
-        leading = Proposer(
+        proposer = Proposer(
             raft=self.raft,
             chain=self.chain,
-            intake=intake,
-            cosigning=self._cosigning,
-            clock=self._outside.clock,
+            mempool=mempool,
+            cosigner=self._cosigner,
+            clock=self._environment.clock,
             records_max=settings.block_records_max,
             bytes_max=settings.block_bytes_max,
             in_flight_max=settings.proposals_in_flight_max,
-            patience_ticks=settings.consensus.election_ticks,
+            transfer_timeout_ticks=settings.consensus.election_ticks,
         )
-        execution = Execution(
+        executor = Executor(
             chain=self.chain,
             raft=self.raft,
-            intake=intake,
-            cosigning=self._cosigning,
+            mempool=mempool,
+            cosigner=self._cosigner,
             membership=self._membership,
-            catching_up=self._catching_up,
+            block_sync=self._block_sync,
             buffer=self._buffer,
-            gathered_bytes_max=settings.gathered_bytes_max,
-            announce=self._out.later,
-            certified=partial(self._out.certified, waits=True),
+            pending_write_bytes_max=settings.pending_write_bytes_max,
+            announce=self._effects.emit_when_durable,
+            report_certificate=partial(self._effects.report_certificate, must_be_durable=True),
         )
-        return intake, leading, execution
+        return mempool, proposer, executor
 
     # Inputs.
 
     def tick(self) -> None:
-        """Count a tick and do what is due."""
-        for voter in self._asking.tick(self.chain.tip.voters):
+        """Advance one tick and run all timers."""
+        for voter in self._rollback_check.tick(self.chain.tip.voters):
             self._send(voter, PromiseRequest())
-        if self._asking.standing is ReplicaStatus.GOOD:
+        if self._rollback_check.status is ReplicaStatus.ACTIVE:
             self.raft.tick()
-        self._leading.tick()
-        self._intake.tick()
-        self._block_server.tick(self._out.durable)
-        self._buffer.hurry()
-        self._catching_up.tick(leaderless=self.raft.leader is None)
-        self._memory.tick()
+        self._proposer.tick()
+        self._mempool.tick()
+        self._block_server.tick(self._effects.durable)
+        self._buffer.request_flush()
+        self._block_sync.tick(leaderless=self.raft.leader is None)
+        self._peer_promises.tick()
         self.nonces.load()
-        self._history.tick()
+        self._backfill.tick()
         self._ticks += 1
         if self._ticks % LEARNERS_SIGN_TICKS == 0 and self._may_sign:
-            self._cosigning.sign_newest()
-        if self._ticks % CERTIFICATE_WANTED_TICKS == 0:
-            self._ask_for_certificate()
-        seen, self._seen_index = self._seen_index, self.raft.last_index
-        self._is_busy = seen < self._seen_index or self._out.waits or not self._buffer.empty
-        self._check_cosignatures(due=True)
-        self._turn()
+            self._cosigner.sign_latest()
+        if self._ticks % CERTIFICATE_REQUEST_TICKS == 0:
+            self._request_missing_certificate()
+        previous_index, self._seen_index = self._seen_index, self.raft.last_index
+        self._is_busy = (
+            previous_index < self._seen_index
+            or self._effects.has_effects
+            or not self._buffer.is_empty
+        )
+        self._verify_cosignatures(force=True)
+        self._iterate()
 
     def receive(self, sender: NodeId, message: PeerMessage) -> None:
-        """Take a message from a member, over an authenticated connection.
+        """Handle a message from a member, received over an authenticated connection.
 
-        No turn follows a question or a signature. At most the next change of voters depends on
-        it, and can wait for a tick.
+        Cosignatures and requests for promises or certificates trigger no iteration. At most the
+        next voter change depends on them, and that can wait for a tick.
         """
         match message:
             case PromiseRequest():
-                self._send(sender, self._memory.told(sender))
+                self._send(sender, self._peer_promises.response_for(sender))
                 return
             case CertificateRequest():
-                self._at_once_until[sender] = self._ticks + AT_ONCE_TICKS
-                self._show_certificate(sender, Height(message.height))
+                self._eager_until[sender] = self._ticks + EAGER_TICKS
+                self._send_certificate(sender, Height(message.height))
                 return
             case PromiseResponse():
-                self._hear_remembered(sender, message)
-            case _ if self._asking.is_final:
+                self._receive_promises(sender, message)
+            case _ if self._rollback_check.is_final:
                 pass
             case messages.Message():
                 self._receive_consensus(sender, message)
             case Forward():
-                self._intake.receive(sender, message.records)
+                self._mempool.receive(sender, message.records)
             case ForwardRefused():
-                pass  # this node sends waiting records again anyway
+                pass  # pending records are resent anyway
             case Cosignatures():
-                self._memory.signed(sender)
-                self._cosigning.received(sender, message.checkpoints)
-                self._check_cosignatures()
+                self._peer_promises.on_signature(sender)
+                self._cosigner.receive_signatures(sender, message.checkpoints)
+                self._verify_cosignatures()
                 return
             case CertificateAnnouncement():
-                height = self._cosigning.received_certificate(
+                height = self._cosigner.receive_certificate(
                     sender, message.certificate, self.members
                 )
-                self._membership.shown(sender, height)
-                self._certified()
-                self._check_cosignatures()
+                self._membership.on_certificate_announced(sender, height)
+                self._on_certified()
+                self._verify_cosignatures()
             case BlocksRequest():
-                self._block_server.serve(sender, message, self._out.durable)
+                self._block_server.serve(sender, message, self._effects.durable)
             case CertifiedBlocks():
-                self._take_blocks(self._catching_up.receive(sender, message))
-                self._take_blocks(self._history.receive(sender, message))
-        self._turn()
+                self._handle_synced_blocks(self._block_sync.receive(sender, message))
+                self._handle_synced_blocks(self._backfill.receive(sender, message))
+        self._iterate()
 
-    def connected(self, peer: NodeId, version: int = messages.PROTOCOL_VERSION) -> None:
+    def on_connected(self, peer: NodeId, version: int = messages.PROTOCOL_VERSION) -> None:
         """Send a newly connected peer what it may have missed.
 
-        version: the newest protocol version that both speak. A peer whose version lacks
-        `PromiseRequest` remembers no promises.
+        Args:
+            version: The highest protocol version that both nodes support. A peer whose version has
+                no `PromiseRequest` counts as having recorded no promises.
         """
-        self._versions[peer] = version
+        self._peer_versions[peer] = version
         self.raft.peer_version(peer, version)
-        if not is_known_to(PromiseRequest(), version):
-            self._asking.answered(peer, (), self.raft, self.chain.tip.voters)
-        elif self.standing is ReplicaStatus.ASKING:
+        if not is_supported(PromiseRequest(), version):
+            self._rollback_check.on_response(peer, (), self.raft, self.chain.tip.voters)
+        elif self.status is ReplicaStatus.CHECKING:
             self._send(peer, PromiseRequest())
         self.raft.reconnected(peer)
-        if self._out.shown is not None:
-            self._send(peer, CertificateAnnouncement(self._out.shown.to_bytes()))
-        for part in self._cosigning.own_signatures(up_to=self._out.durable.signed_height):
-            self._send(peer, part)
-        change = self._cosigning.uncertified_change()
+        if self._effects.reported_certificate is not None:
+            self._send(peer, CertificateAnnouncement(self._effects.reported_certificate.to_bytes()))
+        for cosignatures in self._cosigner.own_signatures(
+            up_to=self._effects.durable.signed_height
+        ):
+            self._send(peer, cosignatures)
+        change = self._cosigner.uncertified_change()
         if change is not None:
             self._send(peer, CertificateRequest(change))
         if peer == self.raft.leader:
-            self._intake.leader_changed()
-        self._turn()
+            self._mempool.on_leader_changed()
+        self._iterate()
 
     def submit(self, record: Record, sender: ports.Sender = "") -> bytes | ports.Rejected:
-        """Take a record from this node's client. Returns its id; `Settled` brings the outcome.
+        """Submit a record from a local client.
 
-        sender: the source of the record, such as a token. All sources share the queue and the
-        signature checks. Returns Rejected if the record is refused. Then no `Settled` follows.
+        Args:
+            sender: The record's origin, such as a token. Each sender has a quota of the queue and
+                of signature verification.
+
+        Returns:
+            The record's id, and a `Settled` effect follows. Or `Rejected`, and no effect follows.
         """
-        if self.standing.is_final:
-            return ports.Rejected("key-spent", f"this node's standing is {self.standing.value}")
-        self.certify_at_once()
-        taken = self._intake.submit(record, sender)
-        self._turn()
-        return taken
+        if self.status.is_final:
+            return ports.Rejected("key-disabled", f"this node's status is {self.status.value}")
+        self.certify_eagerly()
+        result = self._mempool.submit(record, sender)
+        self._iterate()
+        return result
 
-    def certify_at_once(self) -> None:
-        """Certify each block at once for AT_ONCE_TICKS, and ask the voters for signatures.
+    def certify_eagerly(self) -> None:
+        """Certify every block immediately for EAGER_TICKS, and request the voters' signatures.
 
-        Call it when a client begins to wait for a certificate. `submit` calls it itself.
+        Call this when a client starts waiting for a certificate. `submit` does so itself.
         """
-        if self.certifies_at_once:
+        if self.certifies_eagerly:
             return
-        self._at_once_until[self._node_id] = self._ticks + AT_ONCE_TICKS
-        self._ask_voters(Height(self._cosigning.certified_height + 1))
-        self._check_cosignatures()
+        self._eager_until[self._node_id] = self._ticks + EAGER_TICKS
+        self._request_certificate(Height(self._cosigner.certified_height + 1))
+        self._verify_cosignatures()
 
     @property
-    def certifies_at_once(self) -> bool:
-        """True if more than half of AT_ONCE_TICKS is left."""
-        return self._at_once_until.get(self._node_id, 0) > self._ticks + AT_ONCE_TICKS // 2
+    def certifies_eagerly(self) -> bool:
+        """True if more than half of EAGER_TICKS remains."""
+        return self._eager_until.get(self._node_id, 0) > self._ticks + EAGER_TICKS // 2
 
     def would_refuse(self, record: Record) -> Refusal | None:
         """Return why the next block would refuse a record, or None if it would accept it."""
-        valid = self._outside.check(record.header.key, record.statement(), record.signature)
-        checked = Candidate(record, "", signature_valid=valid)
-        return self.chain.would_refuse(checked, time_ms=self._outside.clock.now_ms())
+        valid = self._environment.verify_signature(
+            record.header.key, record.statement(), record.signature
+        )
+        candidate = Candidate(record, "", signature_valid=valid)
+        return self.chain.would_refuse(candidate, time_ms=self._environment.clock.now_ms())
 
     def read_barrier(self, token: int) -> None:
-        """Begin a client's read of all that is committed by now. `BarrierReady` answers it."""
-        if self._asking.takes_part:
+        """Start a linearizable read of everything committed so far. `BarrierReady` follows."""
+        if self._rollback_check.is_participating:
             self.raft.read_index(token)
         else:
-            self._out.now(ports.BarrierReady(token, None))
-        self._turn()
+            self._effects.emit(ports.BarrierReady(token, None))
+        self._iterate()
 
-    def verified(self, effect: ports.Verify, results: Sequence[bool]) -> None:
-        """Take the results of a `Verify` effect: one for each job, in order."""
-        effect.take(results)
-        self._turn()
+    def on_verified(self, effect: ports.Verify, results: Sequence[bool]) -> None:
+        """Handle the results of a `Verify` effect: one per job, in order."""
+        effect.callback(results)
+        self._iterate()
 
-    def persisted(self, number: int) -> None:
-        """Continue after the batch of that number has become durable."""
-        self._buffer.landed(number)
+    def on_persisted(self, number: int) -> None:
+        """Continue after the batch with this number has become durable."""
+        self._buffer.on_persisted(number)
         if self._raft_write_in_flight:
             self._raft_write_in_flight = False
             self.raft.persisted()
-        self._out.landed()
-        self._trim()
-        self._end_if_retired()
-        self._turn()
+        self._effects.on_persisted()
+        self._compact_log()
+        self._halt_if_retired()
+        self._iterate()
 
-    def abdicate(self) -> None:
-        """Stop leading at once, because this node's disk stalls or the node stops."""
-        self._leading.abdicate()
-        self._turn()
+    def step_down(self) -> None:
+        """Give up leadership immediately, because the disk has stalled or the node is stopping."""
+        self._proposer.step_down()
+        self._iterate()
 
-    def hand_over(self) -> None:
-        """Hand leadership to another voter, because this node is about to stop.
+    def transfer_leadership(self) -> None:
+        """Transfer leadership to another voter before this node stops.
 
-        Call it once a tick until `leads` is false, which takes an election timeout at most.
+        Call once per tick until `is_leader` is False, which takes at most an election timeout.
         """
-        self._leading.hand_over()
-        self._turn()
+        self._proposer.transfer_leadership()
+        self._iterate()
 
-    def blocks_for(self, peer: NodeId, wanted: BlocksRequest) -> CertifiedBlocks | None:
-        """Return the blocks that a member that is behind may get now, or None."""
-        return self._block_server.answer(peer, wanted, self._out.durable)
+    def blocks_for(self, peer: NodeId, request: BlocksRequest) -> CertifiedBlocks | None:
+        """Return the next certified blocks for a member that is behind, or None."""
+        return self._block_server.respond(peer, request, self._effects.durable)
 
-    def blocks_wanted(self) -> BlocksRequest | None:
-        """Return the question to ask anyone while no voter answers this node, or None."""
-        alone = self.standing is ReplicaStatus.ASKING or self._catching_up.is_leaderless
-        if not alone or self.standing.is_final or self.catches_up:
+    def fallback_blocks_request(self) -> BlocksRequest | None:
+        """Return a block request for any node while no voter responds to this one, or None."""
+        is_isolated = self.status is ReplicaStatus.CHECKING or self._block_sync.is_leaderless
+        if not is_isolated or self.status.is_final or self.is_syncing_blocks:
             return None
-        return self._catching_up.next_question()
+        return self._block_sync.build_request()
 
-    def fetched(self, message: CertifiedBlocks) -> bool:
-        """Take blocks that came for `blocks_wanted`. Returns True if they are proved.
+    def on_blocks_fetched(self, message: CertifiedBlocks) -> bool:
+        """Handle the response to `fallback_blocks_request`. Returns True if it is verified.
 
-        They are executed like any others. That promises nobody anything.
+        The blocks are executed like any others, which makes no promise to any peer.
         """
-        self._take_blocks(self._catching_up.take(message))
-        news = self.catches_up
-        self._turn()
-        return news
+        self._handle_synced_blocks(self._block_sync.add_blocks(message))
+        has_new_blocks = self.is_syncing_blocks
+        self._iterate()
+        return has_new_blocks
 
-    def continued(self) -> None:
-        """Take no part any more, because the departments continue this ledger in another one."""
-        self._end(ReplicaStatus.CONTINUED, "the departments continue this ledger in another one")
-        self._turn()
+    def on_superseded(self) -> None:
+        """Stop participating, because the departments have moved to a successor ledger."""
+        self._halt(ReplicaStatus.SUPERSEDED, "the departments have moved to a successor ledger")
+        self._iterate()
 
     def hold(self) -> None:
-        """Let the following inputs share one turn, which `release` takes."""
-        self._held = True
+        """Defer the iterations of the following inputs, which `release` runs as one."""
+        self._is_deferring = True
 
     def release(self) -> None:
-        """Take the turn of all inputs since `hold`, unless none of them needs one.
+        """Run one iteration for all inputs since `hold`, if any of them needs it.
 
-        If `has_more`, another turn has to follow.
+        If `has_more` is True afterwards, another iteration must follow.
         """
-        self._held = False
-        if self._turn_due or self.has_more:
-            self._turn(may_give_way=True)
+        self._is_deferring = False
+        if self._iteration_due or self.has_more:
+            self._iterate(may_postpone=True)
 
     def effects(self) -> list[ports.Effect]:
-        """Return the effects that the shell has to carry out now, each once."""
-        effects = self._out.take()
-        if not self._asking.is_final:
+        """Remove and return the effects that the runtime must carry out now."""
+        effects = self._effects.drain()
+        if not self._rollback_check.is_final:
             return effects
-        return [effect for effect in effects if is_harmless(effect, self.standing)]
+        return [effect for effect in effects if is_allowed_when_final(effect, self.status)]
 
-    def can_wait(self, sent: ports.Send) -> bool:
-        """Return True if the shell may send this message late.
-
-        These are signatures for peers that do not need them at once.
-        """
+    def can_delay(self, effect: ports.Send) -> bool:
+        """Return True for cosignatures that the peer does not need immediately."""
         return (
-            isinstance(sent.message, Cosignatures)
-            and not self._needs_at_once(sent.peer)
-            and self._cosigning.uncertified_change() is None
+            isinstance(effect.message, Cosignatures)
+            and not self._is_eager(effect.peer)
+            and self._cosigner.uncertified_change() is None
         )
 
-    def _needs_at_once(self, node: NodeId) -> bool:
-        """Return True if this node or peer needs a certificate for each block at once."""
-        return self._at_once_until.get(node, 0) > self._ticks
+    def _is_eager(self, node: NodeId) -> bool:
+        """Return True if this node or peer currently needs every block certified immediately."""
+        return self._eager_until.get(node, 0) > self._ticks
 
     @property
-    def rest_ticks(self) -> int:
-        """Number of coming ticks that may come late, because this node follows and is idle.
+    def idle_ticks(self) -> int:
+        """Number of upcoming ticks that may be delayed, because this node is an idle follower.
 
-        The shell may give them together. It has to give those that have passed before any other
-        input, so that this node's time is right whenever something happens.
+        The runtime may deliver them together. It must deliver the elapsed ticks before any other
+        input, so that the replica's timers are correct whenever something happens.
         """
         is_idle = (
-            self._asking.standing is ReplicaStatus.GOOD
+            self._rollback_check.status is ReplicaStatus.ACTIVE
             and self.raft.role is Role.FOLLOWER
             and self.raft.leader is not None
             and not self._is_busy
-            and self.idle
-            and self._buffer.empty
-            and self._execution.is_idle
-            and not self._history.missing
+            and self.is_idle
+            and self._buffer.is_empty
+            and self._executor.is_idle
+            and not self._backfill.blocks_missing
             and self._block_server.is_idle
-            and self.nonces.is_whole
+            and self.nonces.is_loaded
         )
-        left = self.raft.election_timeout_ticks - self.raft.election_elapsed_ticks - 1
-        return max(0, min(left, REST_TICKS_MAX)) if is_idle else 0
+        remaining_ticks = self.raft.election_timeout_ticks - self.raft.election_elapsed_ticks - 1
+        return max(0, min(remaining_ticks, IDLE_TICKS_MAX)) if is_idle else 0
 
-    # State for the shell; durable unless it says otherwise.
+    # State for the runtime. It is durable unless stated otherwise.
 
     @property
     def members(self) -> tuple[NodeId, ...]:
-        """Every node that may connect, this one included, sorted."""
+        """Every node that may connect, including this one, sorted."""
         return self._membership.members
 
     @property
     def durable_height(self) -> Height:
         """The height of the last block that is executed and durable here."""
-        return Height(self._out.durable.height)
+        return Height(self._effects.durable.height)
 
     @property
     def certificate(self) -> Certificate | None:
-        """The newest certificate of a block that is durable here, or None."""
-        return self._out.shown
+        """The latest certificate of a block that is durable here, or None."""
+        return self._effects.reported_certificate
 
     @property
-    def standing(self) -> ReplicaStatus:
-        """The node's standing (`node.replica.rollback_guard`)."""
-        return self._asking.standing
+    def status(self) -> ReplicaStatus:
+        """Whether and how this node participates (see `node.replica.rollback_guard`)."""
+        return self._rollback_check.status
 
     @property
-    def leads(self) -> bool:
-        """True while this node leads."""
+    def is_leader(self) -> bool:
+        """True while this node is the leader."""
         return self.raft.role is Role.LEADER
 
     @property
-    def catches_up(self) -> bool:
-        """True while certified blocks wait to be executed."""
-        return bool(self._catching_up.waiting)
+    def is_syncing_blocks(self) -> bool:
+        """True while certified blocks from block sync await execution."""
+        return bool(self._block_sync.pending)
 
     @property
-    def unusable_blocks(self) -> str:
-        """The reason why this node, which is behind, cannot use the blocks that it gets, or ""."""
-        return self._catching_up.unusable
+    def block_sync_error(self) -> str:
+        """Why block sync cannot use the blocks that it receives, or ""."""
+        return self._block_sync.last_error
 
     @property
     def has_more(self) -> bool:
-        """True if another turn would execute more without any input. It should come soon."""
-        more = self._execution.has_more or self._history.has_more
-        return more and not self.standing.is_final
+        """True if another iteration would execute more without input. It should run soon."""
+        more = self._executor.has_more or self._backfill.has_more
+        return more and not self.status.is_final
 
     @property
     def blocks_behind(self) -> int:
-        """Number of blocks that this node wants after its last one, because its log lacks them."""
-        return max(0, self._catching_up.wanted - self.chain.tip.height)
+        """Number of blocks after the tip that block sync has yet to fetch and execute."""
+        return max(0, self._block_sync.target_height - self.chain.tip.height)
 
     @property
     def blocks_missing(self) -> int:
-        """Number of older blocks that are still to come, because this node joined by state."""
-        return self._history.missing
+        """Number of blocks still to be backfilled after state sync."""
+        return self._backfill.blocks_missing
 
     @property
-    def idle(self) -> bool:
-        """True if no record of this node's clients is under way and nothing is being written."""
-        return self._intake.idle and not self._buffer.in_flight
+    def is_idle(self) -> bool:
+        """True if no local client's record and no batch is in flight."""
+        return self._mempool.is_idle and not self._buffer.in_flight
 
-    # The turn.
+    # The main loop.
 
-    def _turn(self, *, may_give_way: bool = False) -> None:
-        self._turn_due = self._held
-        if self._held:
+    def _iterate(self, *, may_postpone: bool = False) -> None:
+        self._iteration_due = self._is_deferring
+        if self._is_deferring:
             return
-        if self._asking.is_final:
-            self._hand_over()
-            self._out.all_now(self._barriers.refuse())
+        if self._rollback_check.is_final:
+            self._flush_batch()
+            self._effects.emit_all(self._barriers.refuse_all())
             return
-        self._execution.begin_turn()
-        if self._history.missing:
-            self._complete_history()
+        self._executor.begin_iteration()
+        if self._backfill.blocks_missing:
+            self._run_backfill()
         while True:
-            hand_out = self._execution.wants_entries
-            ready = self.raft.ready(hand_out=hand_out)
+            accepts_entries = self._executor.accepts_entries
+            ready = self.raft.ready(hand_out=accepts_entries)
             if ready is not NOTHING:
-                self._take(ready)
-                told = ready.committed and ready.messages
-                if told and may_give_way and self._execution.give_way():
+                self._handle_ready(ready)
+                announces_commit = ready.committed and ready.messages
+                if announces_commit and may_postpone and self._executor.postpone():
                     break
-            if self._asking.withheld:
-                self._asking.review(self.raft)
-            if self._catching_up.wanted:
-                self._catch_up()
-            if self._execute() | self._leading.propose() or ready.committed:
+            if self._rollback_check.lost_promises:
+                self._rollback_check.drop_void_promises(self.raft)
+            if self._block_sync.target_height:
+                self._request_blocks()
+            if self._execute() | self._proposer.propose() or ready.committed:
                 continue
-            if not self._hand_over() or (hand_out and self._execution.is_idle):
+            if not self._flush_batch() or (accepts_entries and self._executor.is_idle):
                 break
-        self._intake.flush()
-        self._out.all_now(self._barriers.release(self._out.durable.height))
+        self._mempool.flush()
+        self._effects.emit_all(self._barriers.release(self._effects.durable.height))
 
-    def _take(self, ready: Ready) -> None:
+    def _handle_ready(self, ready: Ready) -> None:
         for outgoing in ready.messages:
             self._send(outgoing.to, outgoing.message)
         for logged in ready.committed:
-            self._kept.committed(logged.entry.index, len(logged.entry.data))
-        self._execution.take(ready.committed)
-        self._out.all_now(one for read in ready.reads for one in self._barriers.confirmed(read))
-        for found in ready.evidence:
-            self._alarm(self._cosigning.keep(of_consensus(found)))
+            self._log_retention.add_committed(logged.entry.index, len(logged.entry.data))
+        self._executor.add_committed(ready.committed)
+        self._effects.emit_all(
+            refusal for read in ready.reads for refusal in self._barriers.add(read)
+        )
+        for proof in ready.evidence:
+            self._emit_alarm(self._cosigner.add_evidence(from_consensus(proof)))
         if ready.soft_state is not None:
-            self._role_changed()
+            self._on_role_changed()
         if ready.snapshot is not None:
-            self._catching_up.want(ready.snapshot.point.index)
+            self._block_sync.sync_to(ready.snapshot.point.index)
 
     def _execute(self) -> bool:
-        """Execute what is committed and checked. Returns True if there was something."""
-        idle = self._execution.is_idle
-        if idle and not self._cosigning.has_missed:
+        """Execute what is committed and verified. Returns True if there was any progress."""
+        idle = self._executor.is_idle
+        if idle and not self._cosigner.has_missed_blocks:
             return False
-        good = self._may_sign
-        worked = good and self._cosigning.sign_missed(idle=idle)
+        may_sign = self._may_sign
+        progressed = may_sign and self._cosigner.sign_missed(idle=idle)
         try:
-            worked |= self._execution.execute(sign=good)
-        except RulesUnknown as unknown:
-            self._end(
+            progressed |= self._executor.execute(sign=may_sign)
+        except UnsupportedRules as unknown:
+            self._halt(
                 ReplicaStatus.OUTDATED,
                 f"{unknown.why}, and block {self.chain.tip.height + 1} needs them",
             )
             return False
-        if worked:
+        if progressed:
             self._certify()
-            self._check_cosignatures()
-        return worked
+            self._verify_cosignatures()
+        return progressed
 
     @property
     def _may_sign(self) -> bool:
-        """True if this node may sign blocks. It needs good standing and the whole history.
+        """True if this node is active and has all blocks.
 
-        Without the older blocks it does not know every nonce that was used.
+        Until the backfill is complete, it does not know every used nonce.
         """
-        return self._asking.standing is ReplicaStatus.GOOD and not self.chain.begins
+        return (
+            self._rollback_check.status is ReplicaStatus.ACTIVE and not self.chain.snapshot_height
+        )
 
-    def _complete_history(self) -> None:
-        """Execute one of the older blocks, if this node lacks some and has nothing else to do."""
-        may = self._execution
-        self._history.execute(may=lambda: may.is_idle and may.has_room)
-        if self._asking.takes_part and (question := self._history.ask(self.members)):
-            self._send(*question)
+    def _run_backfill(self) -> None:
+        """Backfill one block if this node is otherwise idle, and request more."""
+        executor = self._executor
+        self._backfill.execute(may_execute=lambda: executor.is_idle and executor.has_capacity)
+        if self._rollback_check.is_participating and (
+            request := self._backfill.next_request(self.members)
+        ):
+            self._send(*request)
 
-    def _catch_up(self) -> None:
-        """Ask for the next certified blocks, if this node may take part."""
-        if not self._asking.takes_part:
+    def _request_blocks(self) -> None:
+        """Request the next certified blocks, if this node participates in consensus."""
+        if not self._rollback_check.is_participating:
             return
-        if question := self._catching_up.ask(self.members, self.raft.leader):
-            self._send(*question)
+        if request := self._block_sync.next_request(self.members, self.raft.leader):
+            self._send(*request)
 
-    def _hand_over(self) -> bool:
-        """Hand the next batch to the shell, if there is one and none is in flight.
+    def _flush_batch(self) -> bool:
+        """Emit the next batch, if one is due and none is in flight.
 
-        This node sends its new signatures only once that batch is durable.
+        This node's new signatures are sent only once that batch is durable.
         """
         if self._buffer.in_flight:
             return False
@@ -644,27 +668,27 @@ class Replica:
         if unwritten is not None:
             self._raft_write_in_flight = True
             self._log.write(unwritten)
-        for part in self._cosigning.take_news():
-            for peer in self._others():
-                self._out.later(ports.Send(peer, part))
-        if unwritten is None and self._buffer.empty:
-            return self._out.release()
-        if unwritten is None and not self._buffer.due and not self._out.gathers:
+        for cosignatures in self._cosigner.take_unsent():
+            for peer in self._peers():
+                self._effects.emit_when_durable(ports.Send(peer, cosignatures))
+        if unwritten is None and self._buffer.is_empty:
+            return self._effects.release_pending()
+        if unwritten is None and not self._buffer.needs_flush and not self._effects.has_pending:
             return False
-        self._memory.keep()
-        batch = self._buffer.take(
-            term=self.raft.term, vote=self.raft.vote, signed_height=self._cosigning.signed_height
+        self._peer_promises.flush()
+        batch = self._buffer.take_batch(
+            term=self.raft.term, vote=self.raft.vote, signed_height=self._cosigner.signed_height
         )
-        self._out.taken(batch, self._cosigning.reached())
+        self._effects.start_batch(batch, self._cosigner.pending_progress())
         return True
 
     # Roles.
 
-    def _role_changed(self) -> None:
+    def _on_role_changed(self) -> None:
         if self.raft.role is not Role.LEADER or self.raft.leader != self._known_leader:
-            self._intake.leader_changed()
+            self._mempool.on_leader_changed()
         if self.raft.leader != self._known_leader:
-            self._catching_up.leader_changed()
+            self._block_sync.on_leader_changed()
         self._known_leader = self.raft.leader
 
     def _open_raft(self, random_ticks: Callable[[int], int]) -> Raft:
@@ -680,165 +704,178 @@ class Replica:
 
     # Checkpoints and certificates.
 
-    def _ask_for_certificate(self) -> None:
-        """Request a missing certificate. Messages with signatures may be lost."""
-        change = self._cosigning.uncertified_change()
+    def _request_missing_certificate(self) -> None:
+        """Request a missing certificate, since messages with signatures may have been lost."""
+        change = self._cosigner.uncertified_change()
         if change is not None:
-            for peer in self._others():
+            for peer in self._peers():
                 self._send(peer, CertificateRequest(change))
-        elif not self._is_busy and self._cosigning.certified_height < self.chain.tip.height:
-            self._ask_voters(Height(self.chain.tip.height))
+        elif not self._is_busy and self._cosigner.certified_height < self.chain.tip.height:
+            self._request_certificate(Height(self.chain.tip.height))
 
-    def _ask_voters(self, height: Height) -> None:
-        """Ask the voters for a certificate of this height or later, and for signatures at once."""
+    def _request_certificate(self, height: Height) -> None:
+        """Request a certificate at or above `height`, and prompt signatures, from all voters."""
         for voter in sorted(set().union(*self.chain.tip.voters.sets()) - {self._node_id}):
             self._send(voter, CertificateRequest(height))
 
-    def _check_cosignatures(self, *, due: bool = False) -> None:
-        """Request checks of signatures that can complete a certificate.
+    def _verify_cosignatures(self, *, force: bool = False) -> None:
+        """Request verification of the signatures that could complete a certificate.
 
-        While blocks keep coming, this happens once a tick: a certificate covers all earlier blocks.
-        It happens at once if a client waits or a change of voters is uncertified. due: request them
-        in any case.
+        Under load this happens once per tick, since a certificate covers all earlier blocks. It
+        happens immediately if a client is waiting, a voter change is uncertified or `force` is set.
         """
-        due = due or not self._is_busy or self._needs_at_once(self._node_id)
-        if not due and self._cosigning.uncertified_change() is None:
+        force = force or not self._is_busy or self._is_eager(self._node_id)
+        if not force and self._cosigner.uncertified_change() is None:
             return
-        jobs = self._cosigning.jobs()
+        jobs = self._cosigner.take_jobs()
         if jobs:
             signatures = tuple(job for _, _, job in jobs)
-            self._out.now(ports.Verify(signatures, partial(self._take_cosignatures, jobs)))
+            self._effects.emit(
+                ports.Verify(signatures, partial(self._on_cosignatures_verified, jobs))
+            )
 
-    def _take_cosignatures(
+    def _on_cosignatures_verified(
         self,
         jobs: Sequence[tuple[NodeId, SignedCheckpoint, ports.SignatureJob]],
         results: Sequence[bool],
     ) -> None:
         for (node_id, signed, _), valid in zip(jobs, results, strict=True):
-            for alarm in self._cosigning.checked(node_id, signed, valid=valid):
-                self._out.later(alarm)
-        if self._cosigning.contradicted:
-            self._end(ReplicaStatus.CONTRADICTED, "a certificate contradicts this node's ledger")
+            for alarm in self._cosigner.on_verified(node_id, signed, valid=valid):
+                self._effects.emit_when_durable(alarm)
+        if self._cosigner.is_contradicted:
+            self._halt(ReplicaStatus.CONTRADICTED, "a certificate contradicts this node's ledger")
         self._certify()
-        # An invalid signature can delay the check of valid ones on earlier blocks.
-        self._check_cosignatures(due=not all(results))
+        # An invalid signature may have masked valid ones on earlier blocks.
+        self._verify_cosignatures(force=not all(results))
 
     def _certify(self) -> None:
-        """Assemble and keep all certificates that are possible. One may make the next possible."""
-        while (certificate := self._cosigning.certify()) is not None:
-            waits = self.chain.changes_voters(Height(certificate.height))
-            signed = any(each.node_id == self._node_id for each in certificate.signers)
-            self._out.certified(certificate, waits=waits, signed=signed)
-            self._certified()
+        """Assemble and store every possible certificate. One may enable the next."""
+        while (certificate := self._cosigner.certify()) is not None:
+            changes_voters = self.chain.changes_voters(Height(certificate.height))
+            signed = any(signer.node_id == self._node_id for signer in certificate.signers)
+            self._effects.report_certificate(
+                certificate, must_be_durable=changes_voters, has_own_signature=signed
+            )
+            self._on_certified()
 
-    def _certified(self) -> None:
-        """Update who is served, because more is certified now."""
-        if self._membership.certified():
+    def _on_certified(self) -> None:
+        """Update the membership after learning of a certificate."""
+        if self._membership.on_certified():
             self.raft.adopt(self._membership.configuration())
-            self._out.later(ports.MembersChanged())
+            self._effects.emit_when_durable(ports.MembersChanged())
 
-    def _end_if_retired(self) -> None:
-        """Stop a retired node once a durable certificate proves it, and send that to all peers."""
-        certificate = self._out.durable.certificate
-        if self.standing.is_final or certificate is None:
+    def _halt_if_retired(self) -> None:
+        """Stop once a durable certificate proves this node's retirement, and broadcast it."""
+        certificate = self._effects.durable.certificate
+        if self.status.is_final or certificate is None:
             return
         if self._membership.is_retired(certificate.height):
-            for peer in self._others():
+            for peer in self._peers():
                 self._send(peer, CertificateAnnouncement(certificate.to_bytes()))
-            self._end(ReplicaStatus.RETIRED, "the consortium retired this node")
+            self._halt(ReplicaStatus.RETIRED, "the consortium retired this node")
 
-    def _trim(self) -> None:
-        """Remove Raft entries well behind the durable certificate. Blocks replace them."""
-        certificate = self._out.durable.certificate
+    def _compact_log(self) -> None:
+        """Compact Raft entries well behind the durable certificate. Block sync replaces them."""
+        certificate = self._effects.durable.certificate
         if certificate is None:
             return
-        safe = min(certificate.height, self._out.durable.height, self.raft.applied_index)
-        last = self._kept.last_to_go(first=self.raft.compacted_index + 1, safe=safe)
+        safe = min(certificate.height, self._effects.durable.height, self.raft.applied_index)
+        last = self._log_retention.compaction_index(first=self.raft.compacted_index + 1, safe=safe)
         if last is not None:
             self.raft.compact(last)
 
-    def _take_blocks(self, found: tuple[ProvedBlock, ...] | Contradicted) -> None:
-        if isinstance(found, Contradicted):
-            self._alarm(self._cosigning.contradicts(found.certificate, found.ours, found.path))
-            self._end(ReplicaStatus.CONTRADICTED, "a certificate contradicts this node's ledger")
+    def _handle_synced_blocks(
+        self, result: tuple[VerifiedBlock, ...] | CertificateConflict
+    ) -> None:
+        if isinstance(result, CertificateConflict):
+            self._emit_alarm(
+                self._cosigner.record_contradiction(
+                    result.certificate, result.local_checkpoint, result.path
+                )
+            )
+            self._halt(ReplicaStatus.CONTRADICTED, "a certificate contradicts this node's ledger")
             return
-        for block in found:
-            self._intake.adopt(block.records, block.candidates)
+        for block in result:
+            self._mempool.prefetch_parsed(block.records, block.candidates)
 
-    def _show_certificate(self, peer: NodeId, height: Height) -> None:
-        """Send the certificate of this height, else this node's signature, else a later one."""
-        kept = self._outside.store.get(store_keys.certificate_key(height))
-        signed = self._outside.store.get(store_keys.own_signature_key(height))
-        if kept is not None:
-            self._send(peer, CertificateAnnouncement(kept))
+    def _send_certificate(self, peer: NodeId, height: Height) -> None:
+        """Send the certificate at `height`, else this node's signature, else a later one."""
+        stored = self._environment.store.get(store_keys.certificate_key(height))
+        signed = self._environment.store.get(store_keys.own_signature_key(height))
+        if stored is not None:
+            self._send(peer, CertificateAnnouncement(stored))
         elif signed is not None:
             self._send(peer, Cosignatures((SIGNED_CHECKPOINT.decode(signed),)))
-        elif self._out.shown is not None and self._out.shown.height >= height:
-            self._send(peer, CertificateAnnouncement(self._out.shown.to_bytes()))
+        elif (
+            self._effects.reported_certificate is not None
+            and self._effects.reported_certificate.height >= height
+        ):
+            self._send(peer, CertificateAnnouncement(self._effects.reported_certificate.to_bytes()))
 
-    # Standing.
+    # Replica status and rollback detection.
 
-    def _hear_remembered(self, sender: NodeId, message: PromiseResponse) -> None:
-        """Take a peer's memory of this node's promises. Only own signatures and seals count."""
-        shown = message.checkpoint
-        if shown is not None and self._cosigning.proves_more(shown):
-            self._end(
-                ReplicaStatus.BEHIND,
-                f"a peer shows this node's signature on checkpoint {shown.height}; "
-                f"the store knows of none above {self._cosigning.signed_height}",
+    def _receive_promises(self, sender: NodeId, message: PromiseResponse) -> None:
+        """Handle a peer's record of this node's promises, trusting only own signatures and MACs."""
+        signed = message.checkpoint
+        if signed is not None and self._cosigner.proves_rollback(signed):
+            self._halt(
+                ReplicaStatus.ROLLED_BACK,
+                f"a peer has this node's signature on checkpoint {signed.height}, but the store "
+                f"has none above {self._cosigner.signed_height}",
             )
             return
-        own = [
+        authentic = [
             promise
-            for promise in promises(message)
-            if promise.seal == self._proposals.seal(term=promise.term, index=promise.index)
+            for promise in promises_in(message)
+            if promise.mac == self._proposals.mac(term=promise.term, index=promise.index)
         ]
-        self._asking.answered(sender, own, self.raft, self.chain.tip.voters)
+        self._rollback_check.on_response(sender, authentic, self.raft, self.chain.tip.voters)
 
-    def _end(self, standing: ReplicaStatus, detail: str) -> None:
-        """End this node's part in consensus. Unless its software is outdated, that is for good.
+    def _halt(self, status: ReplicaStatus, detail: str) -> None:
+        """Stop participating in consensus, permanently unless the software is merely outdated.
 
-        Raises StateSyncDiverged if the node can begin anew under its key.
+        Raises:
+            StateSyncDiverged: The node can instead start over with the same key.
         """
-        if standing is ReplicaStatus.CONTRADICTED and self.chain.begins:
+        if status is ReplicaStatus.CONTRADICTED and self.chain.snapshot_height:
             raise StateSyncDiverged(detail)
-        if self._asking.end(standing):
-            self.raft.abdicate()
-            self._out.now(ports.Alarm(standing.value, detail))
-            if standing is ReplicaStatus.OUTDATED:
+        if self._rollback_check.set_final(status):
+            self.raft.step_down()
+            self._effects.emit(ports.Alarm(status.value, detail))
+            if status is ReplicaStatus.OUTDATED:
                 return
-            self._buffer.put(store_keys.STANDING_MARK, standing.value.encode("ascii"))
-            if standing.spends_key:
-                self._out.now(ports.KeySpent(standing.value, detail))
+            self._buffer.put(store_keys.KEY_DISABLED_MARK, status.value.encode("ascii"))
+            if status.disables_key:
+                self._effects.emit(ports.KeyDisabled(status.value, detail))
 
-    def _alarm(self, alarm: ports.Alarm | None) -> None:
+    def _emit_alarm(self, alarm: ports.Alarm | None) -> None:
         if alarm is not None:
-            self._out.later(alarm)
+            self._effects.emit_when_durable(alarm)
 
     def _receive_consensus(self, sender: NodeId, message: messages.AnyMessage) -> None:
-        self._memory.observe(sender, message)
-        if self.standing is ReplicaStatus.WITHHOLDING and not self._may_answer(message):
+        self._peer_promises.observe(sender, message)
+        if self.status is ReplicaStatus.RECOVERING and not self._may_respond(message):
             return
-        if not self._asking.takes_part:
+        if not self._rollback_check.is_participating:
             return
         self.raft.step(sender, message)
         if isinstance(message, messages.Append) and sender == self.raft.leader:
-            self._execution.arrived(message.entries)
+            self._executor.on_appended(message.entries)
 
-    def _may_answer(self, message: messages.AnyMessage) -> bool:
-        """Return True if this node may answer although its disk has lost a promise."""
+    def _may_respond(self, message: messages.AnyMessage) -> bool:
+        """Return True if this node may respond even though its store has lost a promise."""
         match message:
-            case messages.PreVoteRequest():  # it asks for a consent to the next term
-                return self._asking.may_vote(message.term + 1, self.raft)
+            case messages.PreVoteRequest():  # a pre-vote is for the next term
+                return self._rollback_check.may_vote(message.term + 1, self.raft)
             case messages.VoteRequest():
-                return self._asking.may_vote(message.term, self.raft)
+                return self._rollback_check.may_vote(message.term, self.raft)
         return not isinstance(message, messages.TimeoutNow)
 
-    def _others(self) -> tuple[NodeId, ...]:
+    def _peers(self) -> tuple[NodeId, ...]:
         return tuple(node for node in self.members if node != self._node_id)
 
     def _send(self, peer: NodeId, message: PeerMessage) -> None:
-        version = self._versions.get(peer)
-        if version is not None and not is_known_to(message, version):
+        version = self._peer_versions.get(peer)
+        if version is not None and not is_supported(message, version):
             return
-        self._out.now(ports.Send(peer, message))
+        self._effects.emit(ports.Send(peer, message))

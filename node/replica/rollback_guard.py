@@ -1,28 +1,30 @@
-"""A node's standing: it may take part only if its store still holds what the node has promised.
+"""Replica status and rollback detection: a node participates only if it keeps its promises.
 
-| standing     | comes from                                               | ends with         |
+A *promise* is a vote, an acknowledgement of log entries, or a checkpoint signature.
+
+| status       | cause                                                    | ends with         |
 |--------------|----------------------------------------------------------|-------------------|
-| asking       | every start                                              | enough answers    |
-| good         |                                                          |                   |
-| withholding  | a peer shows this node's seal on a promise not kept here | having caught up  |
-| behind       | the watermark, or a peer with this node's own signature  | never: a new key  |
+| checking     | every startup                                            | enough responses  |
+| active       | normal operation                                         |                   |
+| recovering   | a peer has this node's MAC on a promise that it has lost | catching up       |
+| rolled-back  | the watermark, or a peer has its lost signature          | never: a new key  |
 | contradicted | a certificate contradicts this node's ledger             | never: a new key  |
-| retired      | the block that leaves this node out is certified         | never: a new key  |
-| outdated     | the next block needs rules that this version lacks       | a newer version   |
-| continued    | more than half of the departments continue the ledger    | the new ledger    |
+| retired      | the block that removes this node is certified            | never: a new key  |
+| outdated     | the next block needs an unsupported rules version        | an upgrade        |
+| superseded   | more than half of the departments moved to a successor   | the new ledger    |
 
-To Raft, a voter that lost its disk or got an old one back is a lying node: it may vote twice, and
-the entries that it acknowledged are gone. So a node asks its peers before it takes part. It
-believes only its own signatures and seals. If a peer shows this node's signature on a checkpoint
-that its store does not have, its key is spent. If a peer shows its seal on a vote or on a longer
-log, it withholds votes until that promise can no longer matter. A peer can hold back such proof,
-but cannot invent it.
+To Raft, a voter that lost its disk or restored a backup is Byzantine: it may vote twice, and the
+entries that it acknowledged are gone. A starting node therefore queries its peers before it
+participates, and trusts only its own signatures and MACs. If a peer has its signature on a
+checkpoint that is not in its store, its key is disabled. If a peer has its MAC on a vote or on a
+longer log, it withholds votes until that promise no longer matters. A peer can conceal such a proof
+but cannot forge one.
 
-Withholding suffices. Terms only rise, so a store whose term is above a promise's is newer than the
-promise. Otherwise, once the commit index is at or above the promised match, this node holds again
-everything that it acknowledged. Once an entry of a later term is committed, the uncommitted entries
-of the promise's term are void (Raft §5.4.3). A forgotten vote cannot be given a second time once
-this node is in a later term, or knows the leader of that one.
+Withholding votes is sufficient. Terms only increase, so a store whose term is above a promise's is
+newer than the promise. Otherwise, once the commit index reaches the promised match index, the node
+again has everything that it acknowledged. Once an entry of a later term is committed, the
+uncommitted entries of the promise's term are void (Raft §5.4.3). A lost vote cannot be cast again
+once the node is in a later term or knows the leader of that term.
 """
 
 from collections.abc import Callable, Iterable
@@ -42,234 +44,242 @@ from node.replica.messages import CertificateAnnouncement, Cosignatures, Promise
 from node.replica.ports import StoreReader
 from node.replica.write_buffer import WriteBuffer
 
-# This node remembers each peer's promises: its last vote, acknowledgement and signature.
-#
-# Each promise is kept with its seal, by which the peer recognises it (`consensus.messages`).
-#
-# A peer whose store went back has forgotten its promises. It asks for them when it starts
-# (`RollbackCheck`), and this node answers. So this node keeps them in its store: each batch takes
-# the promises that have changed since the last one. If no batch comes for a while, they get one of
-# their own. That costs a busy node no sync, and an idle one a rare sync.
-#
-# Promises of the last KEPT_TICKS before this node stopped may be missing. That matters only if
-# every node that received them stopped as soon.
+FLUSH_TICKS = 40
+"""Ticks after which changed promises trigger a batch, if no other batch has included them."""
 
-KEPT_TICKS = 40
-"""Ticks after which a change gets a batch of its own, if no other has taken it."""
-
-_REMEMBERED: Decoder[PromiseResponse] = Decoder(
-    PromiseResponse, what="what a peer has promised", bytes_max=1024
+_STORED_PROMISES: Decoder[PromiseResponse] = Decoder(
+    PromiseResponse, what="peer promises", bytes_max=1024
 )
 
 
 class Promise(msgspec.Struct, frozen=True):
     """A vote in `term` (index 0), or an acknowledgement in `term` of the log up to `index`.
 
-    seal: made by the node that promised it (`consensus.ready.Proposals.seal`).
+    Attributes:
+        mac: Computed by the node that made the promise (`consensus.ready.Proposals`).
     """
 
     term: int
     index: int
-    seal: bytes
+    mac: bytes
 
 
-_NOTHING = Promise(0, 0, b"")
+_NO_PROMISE = Promise(0, 0, b"")
 
 
 class PeerPromises:
-    """Promises of each peer, from messages that leave it only once they are durable there.
+    """Records each peer's last vote, acknowledgement and signature.
 
-    newest_of(peer): returns the peer's newest signature that came here.
+    A peer sends these only once they are durable in its store. If that store is rolled back, the
+    peer requests them at startup (`RollbackCheck`) and recognizes them by their MACs.
+
+    Changed promises are written with the next batch, or trigger their own after FLUSH_TICKS. This
+    costs a busy node no extra sync, and an idle one a rare sync. Promises from the last FLUSH_TICKS
+    before a stop may be lost, which matters only if every node that received them stopped as soon.
+
+    Args:
+        latest_signature: Returns the latest signature received from a peer.
     """
 
-    __slots__ = ("_buffer", "_changed", "_copies", "_newest_of", "_votes", "_waited_ticks")
+    __slots__ = ("_acks", "_buffer", "_changed", "_latest_signature", "_votes", "_waited_ticks")
 
     def __init__(
-        self, buffer: WriteBuffer, newest_of: Callable[[NodeId], SignedCheckpoint | None]
+        self, buffer: WriteBuffer, latest_signature: Callable[[NodeId], SignedCheckpoint | None]
     ) -> None:
         self._buffer = buffer
-        self._newest_of = newest_of
+        self._latest_signature = latest_signature
         self._votes: dict[NodeId, Promise] = {}
-        self._copies: dict[NodeId, Promise] = {}
+        self._acks: dict[NodeId, Promise] = {}
         self._changed: set[NodeId] = set()
         self._waited_ticks = 0
 
     def load(self, store: StoreReader) -> dict[NodeId, SignedCheckpoint]:
-        """Load the stored promises. Returns each peer's newest stored signature."""
+        """Load the stored promises, and return each peer's latest stored signature."""
         signatures = {}
         prefix = store_keys.PROMISE
         for key, value in store.scan(prefix, bytes([prefix[0] + 1])):
-            kept = _REMEMBERED.decode(value)
-            self._votes[key[1:]], self._copies[key[1:]] = promises(kept)
-            if kept.checkpoint is not None:
-                signatures[key[1:]] = kept.checkpoint
+            stored = _STORED_PROMISES.decode(value)
+            self._votes[key[1:]], self._acks[key[1:]] = promises_in(stored)
+            if stored.checkpoint is not None:
+                signatures[key[1:]] = stored.checkpoint
         return signatures
 
     def observe(self, sender: NodeId, message: messages.AnyMessage) -> None:
-        """Remember a new promise in a peer's message."""
+        """Record the promise in a peer's message, if it is new."""
         match message:
             case messages.AppendReply():
-                promised = self._copies
-                promise = Promise(message.term, message.index, message.seal)
+                by_peer = self._acks
+                promise = Promise(message.term, message.index, message.mac)
             case messages.VoteRequest():
-                promised, promise = self._votes, Promise(message.term, 0, message.seal)
+                by_peer, promise = self._votes, Promise(message.term, 0, message.mac)
             case messages.VoteReply() if message.granted:
-                promised, promise = self._votes, Promise(message.term, 0, message.seal)
+                by_peer, promise = self._votes, Promise(message.term, 0, message.mac)
             case _:
                 return
-        before = promised.get(sender, _NOTHING)
-        if (promise.term, promise.index) > (before.term, before.index):
-            promised[sender] = promise
+        previous = by_peer.get(sender, _NO_PROMISE)
+        if (promise.term, promise.index) > (previous.term, previous.index):
+            by_peer[sender] = promise
             self._changed.add(sender)
 
-    def signed(self, sender: NodeId) -> None:
-        """Record that a new signature of a peer arrived."""
+    def on_signature(self, sender: NodeId) -> None:
+        """Record that a new signature arrived from a peer."""
         self._changed.add(sender)
 
-    def told(self, peer: NodeId) -> PromiseResponse:
-        """Return the answer to a starting peer that asks for its promises."""
-        vote, copy = self._votes.get(peer, _NOTHING), self._copies.get(peer, _NOTHING)
+    def response_for(self, peer: NodeId) -> PromiseResponse:
+        """Return the response to a peer's `PromiseRequest`."""
+        vote, ack = self._votes.get(peer, _NO_PROMISE), self._acks.get(peer, _NO_PROMISE)
         return PromiseResponse(
-            self._newest_of(peer), vote.term, copy.term, copy.index, vote.seal, copy.seal
+            self._latest_signature(peer), vote.term, ack.term, ack.index, vote.mac, ack.mac
         )
 
     def tick(self) -> None:
-        """Count a tick. After KEPT_TICKS, put changed promises into the next batch."""
+        """Advance one tick, and flush changes that have waited for FLUSH_TICKS."""
         self._waited_ticks = self._waited_ticks + 1 if self._changed else 0
-        if self._waited_ticks >= KEPT_TICKS:
-            self.keep()
+        if self._waited_ticks >= FLUSH_TICKS:
+            self.flush()
 
-    def keep(self) -> None:
-        """Put the changed promises into the next batch."""
+    def flush(self) -> None:
+        """Add the changed promises to the next batch."""
         for peer in sorted(self._changed):
-            self._buffer.put(store_keys.promise_key(peer), encode(self.told(peer)))
+            self._buffer.put(store_keys.promise_key(peer), encode(self.response_for(peer)))
         self._changed.clear()
         self._waited_ticks = 0
 
 
-def promises(told: PromiseResponse) -> tuple[Promise, Promise]:
-    """Return the vote and the acknowledgement in an answer of a peer."""
+def promises_in(response: PromiseResponse) -> tuple[Promise, Promise]:
+    """Return the vote and the acknowledgement in a peer's response."""
     return (
-        Promise(told.term, 0, told.vote_seal),
-        Promise(told.match_term, told.match, told.match_seal),
+        Promise(response.term, 0, response.vote_mac),
+        Promise(response.match_term, response.match, response.match_mac),
     )
 
 
-ASK_TICKS = 4
-"""Ticks between two questions to a peer that has not answered."""
+RETRY_TICKS = 4
+"""Ticks between two requests to a peer that has not responded."""
 
 
 class ReplicaStatus(Enum):
-    """The standings of a node; see the module."""
+    """Whether and how a node participates. See the table in the module docstring."""
 
-    ASKING = "asking"
-    GOOD = "good"
-    WITHHOLDING = "withholding"
-    BEHIND = "behind"
+    CHECKING = "checking"
+    ACTIVE = "active"
+    RECOVERING = "recovering"
+    ROLLED_BACK = "rolled-back"
     CONTRADICTED = "contradicted"
     RETIRED = "retired"
     OUTDATED = "outdated"
-    CONTINUED = "continued"
+    SUPERSEDED = "superseded"
 
     @cached_property
     def is_final(self) -> bool:
-        """True if only a new key, a newer version or another ledger ends this state."""
-        return self in (ReplicaStatus.OUTDATED, ReplicaStatus.CONTINUED) or self.spends_key
+        """True if only a new key, an upgrade or a successor ledger ends this status."""
+        return self in (ReplicaStatus.OUTDATED, ReplicaStatus.SUPERSEDED) or self.disables_key
 
     @property
-    def spends_key(self) -> bool:
-        """True if only a new key ends this state."""
-        return self in (ReplicaStatus.BEHIND, ReplicaStatus.CONTRADICTED, ReplicaStatus.RETIRED)
+    def disables_key(self) -> bool:
+        """True if only a new key ends this status."""
+        return self in (
+            ReplicaStatus.ROLLED_BACK,
+            ReplicaStatus.CONTRADICTED,
+            ReplicaStatus.RETIRED,
+        )
 
 
 class RollbackCheck:
-    """A starting node's questions to its peers, and its duties from their answers.
+    """Queries peers for this node's promises at startup, and derives its status.
 
-    Invariants: `withheld` holds only promises that still matter. `is_final` is the standing's.
+    Attributes:
+        lost_promises: Promises that the store has lost and that still matter.
+        is_final: Always equal to `status.is_final`.
     """
 
-    __slots__ = ("_answered", "_node_id", "_ticks", "is_final", "standing", "withheld")
+    __slots__ = ("_node_id", "_responders", "_ticks", "is_final", "lost_promises", "status")
 
-    def __init__(self, node_id: NodeId, *, voters: VoterSets, standing: ReplicaStatus) -> None:
-        """Begin to ask. standing: a final one that is known already, or ASKING."""
+    def __init__(self, node_id: NodeId, *, voters: VoterSets, status: ReplicaStatus) -> None:
+        """Start the check. `status` is CHECKING, or a final status that is already known."""
         self._node_id = node_id
-        self._answered: set[NodeId] = set()
+        self._responders: set[NodeId] = set()
         self._ticks = 0
-        self.withheld: list[Promise] = []
-        self.standing = standing
-        self.is_final = standing.is_final
-        self._settle(voters)
+        self.lost_promises: list[Promise] = []
+        self.status = status
+        self.is_final = status.is_final
+        self._finish_if_quorum(voters)
 
     @property
-    def takes_part(self) -> bool:
-        """True if this node reads and answers messages of consensus."""
-        return self.standing in (ReplicaStatus.GOOD, ReplicaStatus.WITHHOLDING)
+    def is_participating(self) -> bool:
+        """True if this node processes Raft messages."""
+        return self.status in (ReplicaStatus.ACTIVE, ReplicaStatus.RECOVERING)
 
     def tick(self, voters: VoterSets) -> tuple[NodeId, ...]:
-        """Return the voters to ask now: those that have not answered.
+        """Advance one tick, and return the voters to query now: those yet to respond.
 
-        Blocks from strangers may have changed the voters, so the answers may be enough now.
+        Blocks fetched from other nodes may have changed the voters, so the quorum is re-evaluated.
         """
-        self._settle(voters)
-        if self.standing is not ReplicaStatus.ASKING:
+        self._finish_if_quorum(voters)
+        if self.status is not ReplicaStatus.CHECKING:
             return ()
         self._ticks += 1
-        if self._ticks % ASK_TICKS != 1:
+        if self._ticks % RETRY_TICKS != 1:
             return ()
         return tuple(
             sorted(
                 node_id
                 for node_id in {*voters.voters, *voters.incoming}
-                if node_id != self._node_id and node_id not in self._answered
+                if node_id != self._node_id and node_id not in self._responders
             )
         )
 
-    def answered(
+    def on_response(
         self, peer: NodeId, promises: Iterable[Promise], raft: Raft, voters: VoterSets
     ) -> None:
-        """Take a peer's answer. Only its first one counts.
+        """Handle a peer's response. Only its first response counts.
 
-        promises: those in the answer that bear this node's seal.
+        Args:
+            promises: The promises in the response that carry this node's valid MAC.
         """
-        if self.standing is ReplicaStatus.ASKING and peer not in self._answered:
-            self.withheld += [each for each in promises if _is_forgotten(each, raft)]
-            self._answered.add(peer)
-            self._settle(voters)
+        if self.status is ReplicaStatus.CHECKING and peer not in self._responders:
+            self.lost_promises += [promise for promise in promises if _is_lost(promise, raft)]
+            self._responders.add(peer)
+            self._finish_if_quorum(voters)
 
-    def _settle(self, voters: VoterSets) -> None:
-        """End the questions once answers and this node are a majority of every set of voters."""
-        if self.standing is ReplicaStatus.ASKING and all(
-            sum(node in self._answered for node in group if node != self._node_id)
+    def _finish_if_quorum(self, voters: VoterSets) -> None:
+        """Finish once the responders and this node are a majority of every voter set."""
+        if self.status is ReplicaStatus.CHECKING and all(
+            sum(node in self._responders for node in group if node != self._node_id)
             >= len(group) // 2
             for group in voters.sets()
         ):
-            self.standing = ReplicaStatus.WITHHOLDING if self.withheld else ReplicaStatus.GOOD
-            self._answered.clear()
+            self.status = ReplicaStatus.RECOVERING if self.lost_promises else ReplicaStatus.ACTIVE
+            self._responders.clear()
 
-    def review(self, raft: Raft) -> bool:
-        """Drop promises that no longer matter. Returns True if that changes the standing."""
-        if self.standing is not ReplicaStatus.WITHHOLDING:
+    def drop_void_promises(self, raft: Raft) -> bool:
+        """Drop lost promises that no longer matter. Returns True if the status changed."""
+        if self.status is not ReplicaStatus.RECOVERING:
             return False
-        self.withheld = [promise for promise in self.withheld if not _is_void(promise, raft)]
-        if not self.withheld:
-            self.standing = ReplicaStatus.GOOD
-        return not self.withheld
+        self.lost_promises = [
+            promise for promise in self.lost_promises if not _is_void(promise, raft)
+        ]
+        if not self.lost_promises:
+            self.status = ReplicaStatus.ACTIVE
+        return not self.lost_promises
 
     def may_vote(self, term: int, raft: Raft) -> bool:
-        """Return True if a vote in `term` breaks no promise that this node has forgotten."""
-        return all(each.term < term and _is_held_again(each, raft) for each in self.withheld)
+        """Return True if a vote in `term` breaks none of the lost promises."""
+        return all(
+            promise.term < term and _is_restored(promise, raft) for promise in self.lost_promises
+        )
 
-    def end(self, standing: ReplicaStatus) -> bool:
-        """Take a final standing. Returns False if this node had one already."""
+    def set_final(self, status: ReplicaStatus) -> bool:
+        """Set a final status. Returns False if the status was already final."""
         if self.is_final:
             return False
-        self.standing = standing
-        self.is_final = standing.is_final
+        self.status = status
+        self.is_final = status.is_final
         return True
 
 
-def _is_forgotten(promise: Promise, raft: Raft) -> bool:
-    """Return True if this store is older than the promise. raft: as it started from the store."""
+def _is_lost(promise: Promise, raft: Raft) -> bool:
+    """Return True if the store that `raft` started from is older than the promise."""
     if raft.term == promise.term:
         is_vote = promise.index == 0
         return raft.vote is None if is_vote else raft.last_index < promise.index
@@ -277,45 +287,52 @@ def _is_forgotten(promise: Promise, raft: Raft) -> bool:
 
 
 def _is_void(promise: Promise, raft: Raft) -> bool:
-    """Return True if a forgotten promise can no longer be broken."""
+    """Return True if a lost promise can no longer be broken."""
     may_vote_again = raft.term < promise.term or (raft.term == promise.term and raft.leader is None)
-    return not may_vote_again and _is_held_again(promise, raft)
+    return not may_vote_again and _is_restored(promise, raft)
 
 
-def _is_held_again(promise: Promise, raft: Raft) -> bool:
-    """Return True if this node's log has what it had acknowledged, or if that is void by now."""
+def _is_restored(promise: Promise, raft: Raft) -> bool:
+    """Return True if the acknowledged entries are in the log again, or are void by now."""
     commit = raft.commit_index
     if commit >= promise.index:
         return True
-    committed_term = raft.term_at(commit)  # also where blocks brought this node beyond its log
+    committed_term = raft.term_at(commit)  # also works beyond the log, after block sync
     return committed_term is not None and committed_term > promise.term
 
 
-def at_start(kept: bytes | None, key_spent: ReplicaStatus | None) -> ReplicaStatus:
-    """Return a node's standing at its start.
+def initial_status(stored: bytes | None, key_disabled: ReplicaStatus | None) -> ReplicaStatus:
+    """Return a node's status at startup.
 
-    kept: the final standing in its store. key_spent: why its key is spent.
+    Args:
+        stored: The final status recorded in the store, if any.
+        key_disabled: The status that disabled the node's key, if any.
     """
-    if key_spent is not None:
-        return key_spent
-    return ReplicaStatus.ASKING if kept is None else ReplicaStatus(kept.decode("ascii"))
+    if key_disabled is not None:
+        return key_disabled
+    return ReplicaStatus.CHECKING if stored is None else ReplicaStatus(stored.decode("ascii"))
 
 
-def is_harmless(effect: ports.Effect, standing: ReplicaStatus) -> bool:
-    """Return True if a node in a final standing may still hand out this effect.
+def is_allowed_when_final(effect: ports.Effect, status: ReplicaStatus) -> bool:
+    """Return True if a node with a final status may still emit this effect.
 
-    Such an effect promises nothing new. The ledger of a retired or outdated node is the
-    consortium's. So the node still reports what has become durable in it, and sends its earlier
-    signatures and the certificate that shows its peers that it knows.
+    Such an effect makes no new promise. A retired, outdated or superseded node still agrees with
+    the consortium's ledger. It therefore keeps reporting what has become durable, and sends its
+    earlier signatures and the certificate that shows peers that it knows of its retirement.
     """
-    agrees = standing in (ReplicaStatus.RETIRED, ReplicaStatus.OUTDATED, ReplicaStatus.CONTINUED)
+    ledger_is_valid = status in (
+        ReplicaStatus.RETIRED,
+        ReplicaStatus.OUTDATED,
+        ReplicaStatus.SUPERSEDED,
+    )
     match effect:
         case ports.Send():
             return isinstance(effect.message, PromiseResponse) or (
-                agrees and isinstance(effect.message, Cosignatures | CertificateAnnouncement)
+                ledger_is_valid
+                and isinstance(effect.message, Cosignatures | CertificateAnnouncement)
             )
         case ports.Settled() | ports.Executed() | ports.Certified() | ports.MembersChanged():
-            return agrees
+            return ledger_is_valid
         case ports.Verify():
             return False
         case _:

@@ -1,18 +1,20 @@
-"""Settings of the replica. `node.config` says how an operator sets them."""
+"""Settings of the replica. See `node.config` for those that an operator can change."""
 
 from dataclasses import dataclass, field
 
 from consensus import Settings
-from contracts.consortium import RULES_KNOWN
+from contracts.consortium import RULES_SUPPORTED
 from ledger.blocks import ENTRY_BYTES_MAX
 
 
 @dataclass(frozen=True, slots=True)
 class QueueLimits:
-    """Limits of records under way.
+    """Limits of one queue of records.
 
-    records_max: number of records. bytes_max: their bytes. resend_ticks: ticks before a record is
-    first sent again.
+    Attributes:
+        records_max: Maximum number of records.
+        bytes_max: Maximum total size of the records.
+        resend_ticks: Ticks before a record is first resent.
     """
 
     records_max: int
@@ -21,14 +23,18 @@ class QueueLimits:
 
 
 @dataclass(frozen=True, slots=True)
-class IntakeLimits:
-    """Limits of records on their way into the ledger.
+class MempoolLimits:
+    """Limits of the mempool.
 
-    waiting: for this node's submissions. queue: for a leader's queue, and as much again during
-    signature checks. verified_records_max, verified_bytes_max: for remembered checks.
+    Attributes:
+        pending: Limits on this node's own submissions.
+        queue: Limits on the leader's queue. They apply separately to forwarded records that await
+            signature verification.
+        verified_records_max: Maximum number of records in the verification cache.
+        verified_bytes_max: Maximum size of the verification cache.
     """
 
-    waiting: QueueLimits = QueueLimits(
+    pending: QueueLimits = QueueLimits(
         records_max=20_000, bytes_max=64 * 1024 * 1024, resend_ticks=20
     )
     queue: QueueLimits = QueueLimits(
@@ -42,26 +48,31 @@ class IntakeLimits:
 class ReplicaSettings:
     """Settings of one replica.
 
-    consensus: of `consensus.Settings`. block_records_max, block_bytes_max: limits of one proposed
-    entry. proposals_in_flight_max: uncommitted entries of a leader before it lets records gather.
-    intake: limits of records under way. gathered_bytes_max: writes that may gather for the next
-    batch before execution pauses.
-    log_entries_kept, log_bytes_kept: limits of certified entries that stay in the Raft log for
-    peers that are a little behind. Peers that are further behind get blocks.
-    late_max: pages of the state tree, and blocks that changed them, that wait in memory before they
-    are written. They take 20 MB, and a start computes them again in half a second to a second.
-    nonce_filter_bytes: size of the filter in `node.replica.chain`, a power of two.
-    rules_known: the newest rules that this node can follow (`contracts.consortium`).
+    Attributes:
+        consensus: Settings of Raft.
+        block_records_max: Maximum number of records in a proposed entry.
+        block_bytes_max: Maximum size of a proposed entry.
+        proposals_in_flight_max: Uncommitted entries at which a leader lets records accumulate.
+        mempool: Limits of the mempool.
+        pending_write_bytes_max: Size of the next batch at which execution pauses (backpressure).
+        log_entries_retained: Certified entries that stay in the Raft log for peers that lag
+            slightly. Peers that are further behind use block sync.
+        log_bytes_retained: Maximum total size of those entries.
+        dirty_pages_max: Number of dirty state pages, plus blocks that changed them, at which a
+            flush starts. By default they take 20 MB, and 0.5 to 1 s to recompute at startup.
+        nonce_filter_bytes: Size of the `NonceFilter`, a power of two.
+        rules_version_max: The latest rules version that this node supports
+            (`contracts.consortium`).
     """
 
     consensus: Settings = field(default_factory=Settings)
     block_records_max: int = 500
     block_bytes_max: int = ENTRY_BYTES_MAX // 2
     proposals_in_flight_max: int = 1
-    intake: IntakeLimits = field(default_factory=IntakeLimits)
-    gathered_bytes_max: int = 8 * 1024 * 1024
-    log_entries_kept: int = 1_000
-    log_bytes_kept: int = 64 * 1024 * 1024
-    late_max: int = 32_768
+    mempool: MempoolLimits = field(default_factory=MempoolLimits)
+    pending_write_bytes_max: int = 8 * 1024 * 1024
+    log_entries_retained: int = 1_000
+    log_bytes_retained: int = 64 * 1024 * 1024
+    dirty_pages_max: int = 32_768
     nonce_filter_bytes: int = 16 * 1024 * 1024
-    rules_known: int = RULES_KNOWN
+    rules_version_max: int = RULES_SUPPORTED

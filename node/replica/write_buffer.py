@@ -1,4 +1,9 @@
-"""Buffers writes until they are durable, and overlays them on store reads."""
+"""Buffers writes until they are durable, and overlays them on store reads.
+
+This implements group commit: one batch is in flight at a time, and writes that arrive meanwhile
+accumulate for the next one. An iteration of the replica thus costs one synced write, however much
+it does.
+"""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -9,12 +14,12 @@ from node.replica.ports import Batch, StoreReader, Watermark
 
 @dataclass(slots=True)
 class _Layer:
-    """Writes for one batch: each key's newest value, and keys to delete. No key is in both."""
+    """The writes of one batch: the latest value per key, and keys to delete. No key is in both."""
 
     puts: dict[bytes, bytes] = field(default_factory=dict)
     deletes: dict[bytes, None] = field(default_factory=dict)
     bytes_total: int = 0
-    due: bool = False
+    needs_flush: bool = False
 
     def put(self, key: bytes, value: bytes) -> None:
         self.puts[key] = value
@@ -30,40 +35,41 @@ class _Layer:
 class WriteBuffer:
     """The store's content as it will be once every write is durable.
 
-    Invariant: a key's newest value is in the gathering layer, else in the flying one, else stored.
+    Invariant: a key's latest value is in the pending layer, else in the in-flight layer, else in
+    the store.
     """
 
-    __slots__ = ("_flying", "_gathering", "_number", "_store")
+    __slots__ = ("_batch_number", "_in_flight", "_pending", "_store")
 
     def __init__(self, store: StoreReader, *, last_batch_number: int) -> None:
         self._store = store
-        self._gathering = _Layer()
-        self._flying: _Layer | None = None
-        self._number = last_batch_number
+        self._pending = _Layer()
+        self._in_flight: _Layer | None = None
+        self._batch_number = last_batch_number
 
     @property
     def in_flight(self) -> bool:
         """True while a batch is being written."""
-        return self._flying is not None
+        return self._in_flight is not None
 
     @property
-    def empty(self) -> bool:
-        """True if no write waits for the next batch."""
-        return not self._gathering.puts and not self._gathering.deletes
+    def is_empty(self) -> bool:
+        """True if no write is pending."""
+        return not self._pending.puts and not self._pending.deletes
 
     @property
-    def due(self) -> bool:
-        """True if a waiting write is worth a batch of its own."""
-        return self._gathering.due
+    def needs_flush(self) -> bool:
+        """True if a pending write justifies a batch of its own."""
+        return self._pending.needs_flush
 
     @property
-    def gathered_bytes(self) -> int:
-        """Size of the values that wait for the next batch, in bytes. Overwritten values count."""
-        return self._gathering.bytes_total
+    def pending_bytes(self) -> int:
+        """Size in bytes of the values pending for the next batch, including overwritten ones."""
+        return self._pending.bytes_total
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the newest value at `key`, durable or not, or None."""
-        for layer in (self._gathering, self._flying):
+        """Return the latest value at `key`, durable or not, or None."""
+        for layer in (self._pending, self._in_flight):
             if layer is not None:
                 value = layer.puts.get(key)
                 if value is not None or key in layer.deletes:
@@ -72,64 +78,66 @@ class WriteBuffer:
 
     def put(self, key: bytes, value: bytes) -> None:
         """Write `value` at `key` with the next batch."""
-        self._gathering.put(key, value)
-        self._gathering.due = True
+        self._pending.put(key, value)
+        self._pending.needs_flush = True
 
     def put_all(self, values: Mapping[bytes, bytes]) -> None:
         """Write each value at its key with the next batch."""
-        layer = self._gathering
+        layer = self._pending
         layer.puts.update(values)
         layer.bytes_total += sum(map(len, values.values()))
-        layer.due = True
+        layer.needs_flush = True
         for key in layer.deletes.keys() & values.keys():
             del layer.deletes[key]
 
     def delete(self, key: bytes) -> None:
         """Remove `key` with the next batch."""
-        self._gathering.delete(key)
-        self._gathering.due = True
+        self._pending.delete(key)
+        self._pending.needs_flush = True
 
-    def put_later(self, key: bytes, value: bytes) -> None:
-        """Write `value` at `key` with the next batch that others cause, or after `hurry`."""
-        self._gathering.put(key, value)
+    def put_lazily(self, key: bytes, value: bytes) -> None:
+        """Write `value` at `key` without triggering a batch until `request_flush` is called."""
+        self._pending.put(key, value)
 
-    def delete_later(self, key: bytes) -> None:
-        """Remove `key` in the way of `put_later`."""
-        self._gathering.delete(key)
+    def delete_lazily(self, key: bytes) -> None:
+        """Remove `key` without triggering a batch, like `put_lazily`."""
+        self._pending.delete(key)
 
-    def hurry(self) -> None:
-        """Let the waiting writes cause a batch."""
-        self._gathering.due = not self.empty
+    def request_flush(self) -> None:
+        """Make all pending writes, including lazy ones, trigger a batch."""
+        self._pending.needs_flush = not self.is_empty
 
-    def take(self, *, term: int, vote: bytes | None, signed_height: int) -> Batch:
-        """Return all waiting writes as the next batch, which is in flight from now on.
+    def take_batch(self, *, term: int, vote: bytes | None, signed_height: int) -> Batch:
+        """Return all pending writes as the next batch, which is now in flight.
 
-        The batch before must be durable. term, vote, signed_height: for the batch's watermark.
+        The previous batch must be durable. The arguments form the batch's watermark.
         """
-        assert self._flying is None, "a second batch was taken while one is in flight"
-        layer = self._gathering
-        self._flying, self._gathering = layer, _Layer()
-        self._number += 1
+        assert self._in_flight is None, "a second batch was taken while one is in flight"
+        layer = self._pending
+        self._in_flight, self._pending = layer, _Layer()
+        self._batch_number += 1
         return Batch(
-            number=self._number,
+            number=self._batch_number,
             puts=layer.puts,
             deletes=tuple(layer.deletes),
             watermark=Watermark(
-                batch_number=self._number, term=term, vote=vote, signed_height=signed_height
+                batch_number=self._batch_number, term=term, vote=vote, signed_height=signed_height
             ),
         )
 
-    def landed(self, number: int) -> None:
+    def on_persisted(self, number: int) -> None:
         """Record that the batch in flight is durable. `number` must be its number."""
-        assert self._flying is not None and number == self._number, "no such batch is in flight"
-        self._flying = None
+        assert self._in_flight is not None and number == self._batch_number, (
+            "no such batch is in flight"
+        )
+        self._in_flight = None
 
 
 class StoreView(Protocol):
     """The values that a chain reads and writes: a `WriteBuffer`, or a view of one."""
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the newest value at `key`, or None."""
+        """Return the latest value at `key`, or None."""
 
     def put(self, key: bytes, value: bytes) -> None:
         """Write `value` at `key`."""

@@ -7,7 +7,7 @@ import structlog
 
 from consensus.types import LogBroken
 from ledger.errors import LedgerError
-from node.errors import InternalFault
+from node.errors import InternalError
 from node.replica.errors import NodeError, StoreCorrupt
 from node.replica.replica import Replica
 from node.runtime.ticker import Ticker
@@ -61,7 +61,7 @@ class ReplicaDriver:
 
     def start(self) -> None:
         """Start ticking."""
-        self._ticker.start(idle_ticks=self._replica.rest_ticks)
+        self._ticker.start(idle_ticks=self._replica.idle_ticks)
 
     def stop(self) -> None:
         """Stop ticking and accepting inputs."""
@@ -92,16 +92,16 @@ class ReplicaDriver:
 
     def certify_at_once(self) -> None:
         """Make the replica certify each block immediately for a while."""
-        if self._ticker.idle or not self._replica.certifies_at_once:  # idle ticks arrive late
-            self.feed(self._replica.certify_at_once)
+        if self._ticker.idle or not self._replica.certifies_eagerly:  # idle ticks arrive late
+            self.feed(self._replica.certify_eagerly)
 
     async def hand_over(self, *, ticks_max: int) -> None:
         """Transfer leadership to another voter, waiting for at most `ticks_max` ticks."""
         if not self._ticker.started or self.failed.done():
             return
         for _ in range(ticks_max):
-            self.feed(self._replica.hand_over)
-            if not self._replica.leads:
+            self.feed(self._replica.transfer_leadership)
+            if not self._replica.is_leader:
                 break
             await asyncio.sleep(self._tick_s)
         await asyncio.sleep(0)
@@ -116,7 +116,7 @@ class ReplicaDriver:
             case LogBroken() | LedgerError():
                 cause = StoreCorrupt(str(error))
             case _:
-                cause = InternalFault(f"{type(error).__name__}: {error}")
+                cause = InternalError(f"{type(error).__name__}: {error}")
                 log.error("a fault within the node", exc_info=error)
         log.error("the node stops", error=str(cause), remedy=cause.remedy)
         self.failed.set_result(cause)
@@ -129,7 +129,7 @@ class ReplicaDriver:
             self._replica.release()
             self._run_effects()
             if self._ticker.idle:
-                self._ticker.schedule(idle_ticks=self._replica.rest_ticks)
+                self._ticker.schedule(idle_ticks=self._replica.idle_ticks)
             if self._replica.has_more:
                 self.schedule_step()
         except Exception as error:  # noqa: BLE001 - the replica's state may be inconsistent
@@ -138,21 +138,21 @@ class ReplicaDriver:
     def _on_timer(self) -> None:
         """Deliver the elapsed ticks, and step immediately unless a step is already scheduled."""
         if self._must_abdicate():
-            self.feed(self._replica.abdicate)
+            self.feed(self._replica.step_down)
         already_scheduled = self.step_scheduled
         if not already_scheduled:
             self.step_scheduled = True
             self._replica.hold()
         self._feed_ticks()
         if self._must_hand_over():
-            self.feed(self._replica.hand_over)
+            self.feed(self._replica.transfer_leadership)
         if not already_scheduled:
             self._ticker.idle = False
             self._step()
-        self._ticker.schedule(idle_ticks=self._replica.rest_ticks)
+        self._ticker.schedule(idle_ticks=self._replica.idle_ticks)
 
     def _feed_ticks(self) -> None:
-        for _ in range(self._ticker.take_elapsed(idle_ticks=self._replica.rest_ticks)):
+        for _ in range(self._ticker.take_elapsed(idle_ticks=self._replica.idle_ticks)):
             self.feed(self._replica.tick)
             self._ticks += 1
             if self._ticks % CLOCK_CHECK_TICKS == 0:

@@ -84,7 +84,7 @@ class EffectExecutor:
                 self._notifier.settled(effect.record_id, effect.outcome)
             case ports.Executed():
                 self._notifier.executed(effect.last)
-                if self._replica.chain.requested_height >= effect.first:
+                if self._replica.chain.grant_request_height >= effect.first:
                     self._notifier.requested(effect.first, effect.last)
             case ports.Certified():
                 self._notifier.certified(effect.height)
@@ -94,15 +94,15 @@ class EffectExecutor:
                 self._alarms.happened(effect)
             case ports.MembersChanged():
                 self._transport.on_members_changed()
-            case ports.KeySpent():
-                self._keys.disable(effect.standing, effect.detail)
+            case ports.KeyDisabled():
+                self._keys.disable(effect.status, effect.detail)
 
     def _on_durable(self, batch_number: int) -> None:
-        self._driver.feed(partial(self._replica.persisted, batch_number))
+        self._driver.feed(partial(self._replica.on_persisted, batch_number))
 
     def _on_verified(self, results: Results) -> None:
         self._driver.feed(partial(self._deliver, results))
 
     def _deliver(self, results: Results) -> None:
         for request, valid in results:
-            self._replica.verified(request, valid)
+            self._replica.on_verified(request, valid)

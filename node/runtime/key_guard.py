@@ -9,7 +9,7 @@ from node.replica.rollback_guard import ReplicaStatus
 from node.storage.leveldb import LevelStore, check_store
 from node.storage.watermark import WatermarkFile
 
-DISABLING_STATUSES = tuple(status.value for status in ReplicaStatus if status.spends_key)
+DISABLING_STATUSES = tuple(status.value for status in ReplicaStatus if status.disables_key)
 
 
 class KeyGuard:
@@ -50,8 +50,8 @@ class KeyGuard:
         try:
             check_store(watermark.read(), store)
         except StoreBehind as error:
-            self.disable(ReplicaStatus.BEHIND.value, str(error))
-            return ReplicaStatus.BEHIND.value
+            self.disable(ReplicaStatus.ROLLED_BACK.value, str(error))
+            return ReplicaStatus.ROLLED_BACK.value
         return None
 
     def disable(self, status: str, reason: str) -> None:
@@ -67,5 +67,5 @@ def replica_status(marker_status: str) -> ReplicaStatus:
     return (
         ReplicaStatus(marker_status)
         if marker_status in DISABLING_STATUSES
-        else ReplicaStatus.BEHIND
+        else ReplicaStatus.ROLLED_BACK
     )

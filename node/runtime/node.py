@@ -15,12 +15,12 @@ from typing import Literal
 import structlog
 
 from consensus.messages import PROTOCOL_VERSION
-from contracts.consortium import node
+from contracts.consortium import get_node
 from contracts.state import View
-from contracts.state_machine import Tip, candidate, parse_tip
+from contracts.state_machine import Tip, parse_candidate, parse_tip
 from ledger import store_keys
 from ledger.checkpoints import Certificate
-from ledger.quotas import Recent
+from ledger.quotas import GenerationalCache
 from ledger.records import Record
 from ledger.signatures import self_test, verify
 from ledger.tree import TILE_ROOTS_MAX, TileRoots
@@ -114,7 +114,7 @@ class Node:
         self.department = config.node.department
         self.clock = SystemClock()
         self.store = store or open_node_store(config.path(config.node.data), keys=keys_folder)
-        self.tile_roots: TileRoots = Recent(TILE_ROOTS_MAX)
+        self.tile_roots: TileRoots = GenerationalCache(TILE_ROOTS_MAX)
         self._watermark = WatermarkFile(keys_folder / "watermark")
         self.alarms = Alarms()
         self.measures = Metrics()
@@ -295,12 +295,12 @@ class Node:
     @property
     def standing(self) -> ReplicaStatus:
         """The node's standing. In a final one it serves nobody."""
-        return self.replica.standing
+        return self.replica.status
 
     @property
     def leads_others(self) -> bool:
         """True if this node leads, and there is another voter that could."""
-        return self.replica.leads and len(self.tip().voters.voters) > 1
+        return self.replica.is_leader and len(self.tip().voters.voters) > 1
 
     @property
     def out_of_service(self) -> str | None:
@@ -309,7 +309,7 @@ class Node:
             return None
         if self.standing is ReplicaStatus.OUTDATED:
             return "this node has to be updated: the ledger's rules are newer than its version"
-        if self.standing is ReplicaStatus.CONTINUED:
+        if self.standing is ReplicaStatus.SUPERSEDED:
             return "the departments continue this ledger in another one, without this node so far"
         return f"this node's key is spent ({self.standing.value}): {self._keys.reason}"
 
@@ -323,9 +323,9 @@ class Node:
         timeout_s: None to wait until the ledger has the record, has refused it, or can accept it no
         more, however long an outage lasts. Then the outcome is Unknown only if the node stops.
         """
-        parsed = candidate(raw)
+        parsed = parse_candidate(raw)
         if parsed.record is None:
-            return Rejected("malformed-record", parsed.fault)
+            return Rejected("malformed-record", parsed.parse_error)
         [outcome] = await self.submit_all([parsed.record], wait=wait, timeout_s=timeout_s)
         return outcome
 
@@ -380,7 +380,7 @@ class Node:
 
         def give() -> None:
             nonlocal news
-            news = self.replica.fetched(blocks)
+            news = self.replica.on_blocks_fetched(blocks)
 
         self._driver.feed(give)
         return news
@@ -391,10 +391,12 @@ class Node:
 
     def continued(self) -> None:
         """Take no part any more, because it is proved that another ledger continues this one."""
-        self._driver.feed(self.replica.continued)
+        self._driver.feed(self.replica.on_superseded)
 
     def reconfigure(self, config: Config) -> None:
-        """Take the settings that may change while the node runs (`node.config.renewed`)."""
+        """Take the settings that may change while the node runs
+        (`node.config.apply_reloadable`).
+        """
         self.config = config
         self._transport.update_peers()
 
@@ -414,8 +416,8 @@ class Node:
             check=verify,
             random_ticks=random.SystemRandom().randrange,
             settings=replica_settings(self.config),
-            key_spent=None if disabled is None else replica_status(disabled),
-            kept_nonces=nonce_filter_file.kept(self.store),
+            key_disabled=None if disabled is None else replica_status(disabled),
+            saved_nonces=nonce_filter_file.kept(self.store),
         )
 
     def _check_membership(self) -> None:
@@ -423,7 +425,7 @@ class Node:
 
         The ledger decides, or the genesis while there is no ledger here. Raises IdentityInvalid.
         """
-        known = node(self.replica.chain.view, self.identity.node_id)
+        known = get_node(self.replica.chain.view, self.identity.node_id)
         if known is not None and known.department != self.department:
             raise IdentityInvalid(
                 f"the ledger names this node as {known.department}'s, not {self.department}'s",
@@ -432,7 +434,10 @@ class Node:
         if known is None and is_hosted(self.config):
             raise IdentityInvalid(
                 f"{self.department} has no node of its own, and this folder is for its host's",
-                remedy="Name it under [guests] in the host's node.toml, and start the host's node.",
+                remedy=(
+                    "Name it under [hosted_departments] in the host's node.toml, and start the "
+                    "host's node."
+                ),
             )
         if known is None:
             log.warning(
@@ -447,7 +452,7 @@ class Node:
         view = self.view() if is_begun else self.replica.chain.view
         peers = []
         for node_id in self.replica.members:
-            state = node(view, node_id)
+            state = get_node(view, node_id)
             if node_id != self.identity.node_id and state is not None:
                 description = state.description
                 address = self.config.peers.get(node_id.hex(), description.rpc_address)

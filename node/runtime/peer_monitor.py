@@ -6,7 +6,7 @@ from statistics import median_low
 
 import structlog
 
-from contracts.consortium import node
+from contracts.consortium import get_node
 from ledger.types import NodeId
 from node.errors import LocalizedText
 from node.peers import DialFailure, Peer
@@ -125,7 +125,7 @@ class PeerMonitor:
             self._clocks.apart_ms.pop(peer, None)
             self.unreached.pop(peer, None)
             self._alarms.is_over("peer-unreachable", about=peer.hex())
-            self._alarms.is_over("clock-apart", about=peer.hex())
+            self._alarms.is_over("clock-skew", about=peer.hex())
 
     def told_time(self, peer: NodeId, asked_ms: int, told_ms: int) -> None:
         """Take the time with which a peer answered a ping. asked_ms: when it was sent."""
@@ -147,9 +147,9 @@ class PeerMonitor:
             apart_ms = 0 if own_ms else self._clocks.apart_ms.get(each, 0)
             if apart_ms:
                 detail = f"{self._name(each)} has a clock {apart(apart_ms)} this node's"
-                self._alarms.stands(Alarm("clock-apart", detail), about=each.hex())
+                self._alarms.stands(Alarm("clock-skew", detail), about=each.hex())
             else:
-                self._alarms.is_over("clock-apart", about=each.hex())
+                self._alarms.is_over("clock-skew", about=each.hex())
         self._look_at_ledger(own_ms)
 
     def _look_at_ledger(self, own_ms: int) -> None:
@@ -172,11 +172,11 @@ class PeerMonitor:
         self._alarms.stands(Alarm("ledger-ahead", detail))
 
     def _has_retired(self, peer: NodeId) -> bool:
-        known = node(self._replica.chain.view, peer)
+        known = get_node(self._replica.chain.view, peer)
         return known is not None and known.retired_height is not None
 
     def _name(self, peer: NodeId) -> str:
-        known = node(self._replica.chain.view, peer)
+        known = get_node(self._replica.chain.view, peer)
         return f"node {peer.hex()}" + ("" if known is None else f" of {known.department}")
 
 

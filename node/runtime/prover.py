@@ -3,7 +3,7 @@
 import time
 from contextlib import ExitStack, closing
 
-from audit.evidence.forks import Readable
+from audit.evidence.forks import KeyValueReader
 from audit.proofs.build import Prover
 from contracts.state_machine import parse_tip
 from ledger.checkpoints import Certificate
@@ -48,6 +48,8 @@ class CertifiedSnapshot:
         self._stack.close()
 
 
-def prover_of(node: Node, source: Readable, certificate: Certificate | None) -> Prover:
+def prover_of(node: Node, source: KeyValueReader, certificate: Certificate | None) -> Prover:
     """Make a prover that neither executes the ledger again nor hashes its tiles each time."""
-    return Prover(node.genesis, source, certificate, names_voters=False, roots=node.tile_roots)
+    return Prover(
+        node.genesis, source, certificate, include_departments=False, roots=node.tile_roots
+    )

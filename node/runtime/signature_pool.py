@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
-from contracts.state_machine import attachment_fault
+from contracts.state_machine import find_attachment_error
 from ledger.attachments import ITEMS_MAX
 from ledger.signatures import verify
 from node.replica import ports
@@ -146,7 +146,7 @@ class SignaturePool:
 def check_all(jobs: Sequence[ports.Job], check: ports.SignatureChecker = verify) -> list[bool]:
     """Do each job, in order. True means: the signature is valid, or the attached bytes fit."""
     return [
-        attachment_fault(job.record, job.attached) is None
+        find_attachment_error(job.record, job.attached) is None
         if isinstance(job, ports.AttachmentJob)
         else check(*job)
         for job in jobs

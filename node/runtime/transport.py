@@ -9,7 +9,7 @@ import structlog
 from ledger.codec import encode
 from ledger.errors import Malformed
 from node.peers import Peer, PeerNetwork
-from node.replica.messages import PEER_MESSAGE, stale_kind
+from node.replica.messages import PEER_MESSAGE, coalescing_key
 from node.replica.ports import Send
 from node.replica.replica import Replica
 from node.runtime.driver import ReplicaDriver
@@ -73,7 +73,7 @@ class ReplicaTransport:
         message = effect.message
         if self._last_encoded[0] is not message:
             self._last_encoded = (message, encode(message))
-        kind, can_wait = stale_kind(message), self._replica.can_wait(effect)
+        kind, can_wait = coalescing_key(message), self._replica.can_delay(effect)
         if not self.network.queue(effect.peer, self._last_encoded[1], kind, can_wait=can_wait):
             self._messages_unsent += 1
 
@@ -106,7 +106,7 @@ class ReplicaTransport:
         self.continued_by.discard(peer)  # the handshake shows that it runs this ledger
         self._log(peer, log.info, "peer connected", version=version)
         self._monitor.reached(peer)
-        self._driver.feed(partial(self._replica.connected, peer, version))
+        self._driver.feed(partial(self._replica.on_connected, peer, version))
 
     def on_problem(self, code: str, detail: str, peer: bytes) -> None:
         """Log a failed handshake or a protocol violation."""

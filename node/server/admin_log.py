@@ -1,11 +1,10 @@
-"""Changes that administrators make at a node: tokens, sources, settings and backups. And sign-ins.
+"""Admin audit log: records configuration changes, backups and console sign-ins on the ledger.
 
-Each minute the node compares what it uses with what it has put on the ledger. So it also finds
-changes that were made in an editor, or while it did not run. It cannot know who made them. The
-ledger gets names, but no values.
+Once a minute, the node compares its current tokens, sources, settings and latest backup with what
+it has already logged. It therefore also detects changes made in an editor or while it was stopped,
+but it cannot know who made them. Only names are logged, never values.
 
-It also notes who signed in to the pages in the browser since then, by pseudonym. If it is killed
-within that minute, these sign-ins are not noted.
+Sign-ins are logged by pseudonym. If the process is killed, those of the last minute are lost.
 """
 
 import asyncio
@@ -17,8 +16,8 @@ import structlog
 
 from contracts.admin_events import ABOUT_LENGTH_MAX, ABOUT_MAX, AdminEvent
 from contracts.consortium import department_of_key
-from contracts.consortium import node as state_of
-from ledger.codec import text_fault
+from contracts.consortium import get_node as state_of
+from ledger.codec import text_error
 from node.config import SECTIONS
 from node.credentials.record_signer import UnsignedRecord
 from node.credentials.tokens import Token
@@ -29,154 +28,161 @@ from node.system.periodic import run_periodically
 from node.tasks.department import Department
 from node.tasks.health_checks import backup_ms
 
-NOTE_S = 60.0
-"""Seconds between two looks. Each leaves at most one record of changes, and one for each person who
-signed in."""
+FLUSH_INTERVAL_S = 60.0
+"""Interval between flushes. Each writes at most one record of changes, and one per sign-in."""
 
-LAST_S = 5.0
-"""Limit of the seconds that a stopping node takes to note sign-ins. Tokens and settings can wait
-for the next start."""
+FINAL_FLUSH_TIMEOUT_S = 5.0
+"""Time that a stopping node has to log sign-ins. Other changes are logged after the restart."""
 
-TABLES = ("peers", "witnesses", "guests", "roles")
-"""Sections of the configuration that are noted as a whole."""
+WHOLE_SECTIONS = ("peers", "witnesses", "hosted_departments", "roles")
+"""Configuration sections that are logged as a whole, not by setting."""
 
-NOTED_FILE = "noted.json"
-"""The file in the folder `node.spool`: digests of what is on the ledger, by name.
+DIGESTS_FILE = "admin-log.json"
+"""File in `node.spool` with the digest of each logged item, by name.
 
-Without it, the node notes everything anew.
+If it is missing, everything is logged again.
 """
 
 log = structlog.get_logger("concordat")
 
 
 class AdminLog:
-    """The changes at one node, of one department's things."""
+    """Writes one department's admin events to the ledger."""
 
-    def __init__(self, service: Department) -> None:
-        self._service = service
-        self._path = service.config.path(service.config.node.spool) / NOTED_FILE
-        self._noted = self._read()
+    def __init__(self, department: Department) -> None:
+        self._department = department
+        self._path = department.config.path(department.config.node.spool) / DIGESTS_FILE
+        self._logged_digests = self._load_digests()
 
     async def run(self) -> None:
-        """Note changes each minute, until the task is cancelled. Then note the last sign-ins."""
+        """Flush periodically until cancelled, then log the remaining sign-ins."""
         try:
-            await run_periodically(self._try_note, interval_s=NOTE_S, delay_s=NOTE_S)
+            await run_periodically(
+                self._try_flush, interval_s=FLUSH_INTERVAL_S, delay_s=FLUSH_INTERVAL_S
+            )
         finally:
             try:
-                async with asyncio.timeout(LAST_S):
-                    await self._note_sign_ins()
+                async with asyncio.timeout(FINAL_FLUSH_TIMEOUT_S):
+                    await self._log_sign_ins()
             except Exception as error:  # noqa: BLE001 - another one would replace the cancellation
-                log.warning("the last sign-ins are not noted", error=repr(error))
+                log.warning("could not log the last sign-ins", error=repr(error))
 
-    async def _try_note(self) -> None:
+    async def _try_flush(self) -> None:
         try:
-            await self.note()
+            await self.flush()
         except NodeError as error:
-            log.warning("changes are not noted", error=str(error), remedy=error.remedy)
+            log.warning("could not log admin changes", error=str(error), remedy=error.remedy)
 
-    async def note(self) -> None:
-        """Put the sign-ins since the last look on the ledger, and as many changes as fit into one
-        record.
+    async def flush(self) -> None:
+        """Log the pending sign-ins, and as many changes as fit into one record.
 
-        It waits until the record's outcome is known, so that an outage leaves no second one.
-        Raises NodeError if a file cannot be read or written.
+        Waits for the outcome without a timeout, so that an outage does not cause duplicate records.
+
+        Raises:
+            NodeError: A file cannot be read or written.
         """
-        node = self._service.node
-        known = state_of(node.view(), node.identity.node_id)
-        if known is None or known.retired_height is not None or node.out_of_service:
+        node = self._department.node
+        node_state = state_of(node.view(), node.identity.node_id)
+        if node_state is None or node_state.retired_height is not None or node.out_of_service:
             return
-        author = self._service.author
-        if department_of_key(node.view(), author.identity.record_key) != author.department:
-            return  # a guest that has not given its host a key yet
-        await self._note_sign_ins()
-        removed = set(self._service.tokens.gone)
-        present, gone = self._present(), set(map(_named, removed))
+        signer = self._department.signer
+        if department_of_key(node.view(), signer.identity.record_key) != signer.department:
+            return  # a hosted department that has not yet authorized its host's key
+        await self._log_sign_ins()
+        revoked_tokens = set(self._department.tokens.gone)
+        current, revoked_names = self._current_digests(), set(map(_token_label, revoked_tokens))
         changed = [
             name
-            for name in sorted(gone | present.keys() | self._noted.keys())
-            if name in gone or self._noted.get(name) != present.get(name)
+            for name in sorted(revoked_names | current.keys() | self._logged_digests.keys())
+            if name in revoked_names or self._logged_digests.get(name) != current.get(name)
         ][:ABOUT_MAX]
         if not changed:
             return
-        about = tuple(
-            f"{_change(name in self._noted, name in present)} {name}"[:ABOUT_LENGTH_MAX]
+        changes = tuple(
+            f"{_describe_change(name in self._logged_digests, name in current)} {name}"[
+                :ABOUT_LENGTH_MAX
+            ]
             for name in changed
         )
-        draft = UnsignedRecord("node.act", AdminEvent("node-changed", about, ""), "operator")
-        record = self._service.author.build(draft).to_bytes()
+        draft = UnsignedRecord(
+            "node.admin-event", AdminEvent("node-changed", changes, ""), "operator"
+        )
+        record = self._department.signer.build(draft).to_bytes()
         outcome = await node.submit(record, wait="certified", timeout_s=None)
         if not isinstance(outcome, Accepted):
-            log.warning("changes are not on the ledger yet", changes=about)
+            log.warning("admin changes are not on the ledger yet", changes=changes)
             return
         for name in changed:
-            self._noted.pop(name, None)
-            if name in present:
-                self._noted[name] = present[name]
-        self._service.tokens.gone -= {each for each in removed if _named(each) in changed}
-        write_whole(self._path, json.dumps(self._noted, indent=1).encode(), mode=0o600)
+            self._logged_digests.pop(name, None)
+            if name in current:
+                self._logged_digests[name] = current[name]
+        self._department.tokens.gone -= {
+            token for token in revoked_tokens if _token_label(token) in changed
+        }
+        write_whole(self._path, json.dumps(self._logged_digests, indent=1).encode(), mode=0o600)
 
-    async def _note_sign_ins(self) -> None:
-        """Put a record of each sign-in on the ledger, with the person as its actor."""
-        who = sorted(self._service.signed_in)
-        if not who:
+    async def _log_sign_ins(self) -> None:
+        """Submit one record per sign-in, with the user as its actor."""
+        sign_ins = sorted(self._department.pending_sign_ins)
+        if not sign_ins:
             return
         drafts = [
-            UnsignedRecord("node.act", AdminEvent("signed-in", (role,), ""), _recordable(actor))
-            for actor, role in who
+            UnsignedRecord("node.admin-event", AdminEvent("signed-in", (role,), ""), _escape(actor))
+            for actor, role in sign_ins
         ]
-        outcomes = await self._service.node.submit_all(
-            [self._service.author.build(draft) for draft in drafts],
+        outcomes = await self._department.node.submit_all(
+            [self._department.signer.build(draft) for draft in drafts],
             wait="certified",
             timeout_s=None,
         )
-        for each, outcome in zip(who, outcomes, strict=True):
+        for sign_in, outcome in zip(sign_ins, outcomes, strict=True):
             if isinstance(outcome, Accepted):
-                self._service.signed_in.discard(each)
+                self._department.pending_sign_ins.discard(sign_in)
 
-    def _present(self) -> dict[str, str]:
-        """Return digests of what the node uses now, by name."""
-        config = self._service.config
-        found: dict[str, Any] = {
-            _named(token): (token.sha256, token.expires_at_ms, token.datasets)
-            for token in self._service.tokens.all()
+    def _current_digests(self) -> dict[str, str]:
+        """Return a keyed digest of each current token, source, setting and backup, by name."""
+        config = self._department.config
+        items: dict[str, Any] = {
+            _token_label(token): (token.sha256, token.expires_at_ms, token.datasets)
+            for token in self._department.tokens.all()
         }
         for name, source in config.sources.items():
-            found[f"source {_recordable(name)}"] = source
-        found |= {f"setting {name}": getattr(config, name) for name in TABLES}
-        for section, form in SECTIONS.items():
-            for entry in fields(form):
+            items[f"source {_escape(name)}"] = source
+        items |= {f"setting {name}": getattr(config, name) for name in WHOLE_SECTIONS}
+        for section, schema in SECTIONS.items():
+            for entry in fields(schema):
                 value = getattr(getattr(config, section), entry.name)
                 if value != entry.default:
-                    found[f"setting {section}.{entry.name}"] = value
+                    items[f"setting {section}.{entry.name}"] = value
         backup = backup_ms(config)
         if backup is not None:
-            found["backup"] = backup
-        derive = self._service.author.identity.derive
+            items["backup"] = backup
+        derive = self._department.signer.identity.derive
         return {
             name: derive("noted", repr(value).encode()).hex()
-            for name, value in found.items()
+            for name, value in items.items()
             if value != {}
         }
 
-    def _read(self) -> dict[str, str]:
+    def _load_digests(self) -> dict[str, str]:
         try:
-            noted: dict[str, str] = json.loads(self._path.read_bytes())
-            return dict(noted)
+            digests: dict[str, str] = json.loads(self._path.read_bytes())
+            return dict(digests)
         except (OSError, ValueError, TypeError):
             return {}
 
 
-def _named(token: Token) -> str:
-    return f"token {_recordable(token.name)} ({token.role})"
+def _token_label(token: Token) -> str:
+    return f"token {_escape(token.name)} ({token.role})"
 
 
-def _recordable(name: str) -> str:
-    """Return a name in a form that a record may have."""
-    return name if text_fault(name) is None else ascii(name)
+def _escape(name: str) -> str:
+    """Escape a name if it contains characters that records do not allow."""
+    return name if text_error(name) is None else ascii(name)
 
 
-def _change(was_there: bool, is_there: bool) -> str:
-    """Return the word for a change. A token may come and go between two looks."""
-    if was_there:
-        return "changed" if is_there else "removed"
-    return "new" if is_there else "new and removed"
+def _describe_change(existed: bool, exists: bool) -> str:
+    """Describe a change. A token may be both added and removed between two flushes."""
+    if existed:
+        return "changed" if exists else "removed"
+    return "new" if exists else "new and removed"

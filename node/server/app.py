@@ -5,25 +5,25 @@ import asyncio
 from starlette.types import ASGIApp
 
 from node.http.admission import AdmissionMiddleware, ConsoleApp
-from node.http.app import make_routes
+from node.http.app import create_api
 from node.http.middleware import RequestMiddleware, TrustedProxyMiddleware
 from node.tasks.department import Department
 
 
-def make_app(service: Department) -> ASGIApp:
+def make_app(department: Department) -> ASGIApp:
     """Build the ASGI application of one node: the routes and the console, inside the middleware."""
-    make_console = _pages if service.config.console.enabled else None
-    app: ASGIApp = AdmissionMiddleware(make_routes(service), service, make_console)
-    app = RequestMiddleware(app, service.node)
-    return TrustedProxyMiddleware(app, service.node)
+    make_console = _load_console if department.config.console.enabled else None
+    app: ASGIApp = AdmissionMiddleware(create_api(department), department, make_console)
+    app = RequestMiddleware(app, department.node)
+    return TrustedProxyMiddleware(app, department.node)
 
 
-async def _pages(service: Department) -> ConsoleApp:
-    """Make the pages. They are imported only now: a node that nobody looks at needs none."""
+async def _load_console(department: Department) -> ConsoleApp:
+    """Import and build the console on first use, so that a node without visitors never loads it."""
 
-    def make() -> ConsoleApp:
+    def load() -> ConsoleApp:
         from node.console.app import Console
 
-        return Console(service)
+        return Console(department)
 
-    return await asyncio.to_thread(make)
+    return await asyncio.to_thread(load)

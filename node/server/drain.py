@@ -1,7 +1,8 @@
-"""Maintenance: a node that is about to stop gives its work to others first.
+"""Maintenance mode: drains a node before it is stopped.
 
-Until it ends, the node does not lead, and `GET /readyz` answers 503, so that a load balancer sends
-no more apps. All else goes on. The operator proves to hold the node's own TLS key, as for `doctor`.
+In maintenance mode the node gives up leadership, and `GET /readyz` returns 503 so that a load
+balancer stops routing to it. Everything else keeps working. As with `doctor`, the operator
+authenticates with the node's own TLS key.
 """
 
 import asyncio
@@ -16,67 +17,81 @@ from node.peers import DialFailure
 from node.tasks.department import Department
 
 MAINTENANCE = "maintenance"
-"""The RPC method. Its body is `on`, `off`, or empty to ask only. Its answer is a `WorkLeft`."""
+"""RPC method. The request body is `on`, `off`, or empty to poll. It returns a `DrainStatus`."""
 
-LOOK_S = 0.5
-"""Seconds between two questions whether the node still has work."""
+POLL_INTERVAL_S = 0.5
+"""Interval between polls of the drain status."""
 
 
-class WorkLeft(msgspec.Struct, frozen=True):
-    """The work that a stop would interrupt.
+class DrainStatus(msgspec.Struct, frozen=True):
+    """The work that stopping the node would interrupt.
 
-    leads: True if the node leads, and another voter could. exchanges: number of those under way.
+    Attributes:
+        is_leader: True if the node is the leader and another voter could take over.
+        exchanges: Number of exchanges in progress.
     """
 
-    leads: bool
+    is_leader: bool
     exchanges: int
 
 
-async def serve(service: Department, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
-    """Answer `MAINTENANCE`. Only the node's own operator is served."""
-    node = service.node
+async def serve(department: Department, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
+    """Handle a `MAINTENANCE` request. Only requests made with the node's own key are served."""
+    node = department.node
     if sender != node.identity.node_id:
         return
     if body:
         node.in_maintenance = body == b"on"
-    yield msgspec.json.encode(WorkLeft(node.leads_others, service.in_flight))
+    yield msgspec.json.encode(DrainStatus(node.leads_others, department.in_flight))
 
 
-async def begin(config: Config, *, timeout_s: float, told: Callable[[WorkLeft], None]) -> bool:
-    """Begin maintenance, and wait until the node has no work. Returns False after the timeout.
+async def enter_maintenance(
+    config: Config, *, timeout_s: float, on_progress: Callable[[DrainStatus], None]
+) -> bool:
+    """Enable maintenance mode and wait until the node is drained.
 
-    told: gets the rest of the work, each time it has changed. Raises Unavailable if the node does
-    not run.
+    Args:
+        on_progress: Called with the remaining work whenever it changes.
+
+    Returns:
+        False if the timeout expired first.
+
+    Raises:
+        Unavailable: The node is not running.
     """
-    work, last = await _ask(config, b"on"), None
+    status, previous = await _request(config, b"on"), None
     try:
         async with asyncio.timeout(timeout_s):
-            while work.leads or work.exchanges:
-                if work != last:
-                    told(work)
-                await asyncio.sleep(LOOK_S)
-                work, last = await _ask(config, b""), work
+            while status.is_leader or status.exchanges:
+                if status != previous:
+                    on_progress(status)
+                await asyncio.sleep(POLL_INTERVAL_S)
+                status, previous = await _request(config, b""), status
     except TimeoutError:
         return False
     return True
 
 
-async def end(config: Config) -> None:
-    """End maintenance. Raises Unavailable if the node does not run."""
-    await _ask(config, b"off")
+async def leave_maintenance(config: Config) -> None:
+    """Disable maintenance mode. Raises Unavailable if the node is not running."""
+    await _request(config, b"off")
 
 
-async def _ask(config: Config, body: bytes) -> WorkLeft:
-    from node.tasks.peer_probe import PeerProbe  # which a running node does not need
+async def _request(config: Config, body: bytes) -> DrainStatus:
+    from node.tasks.peer_probe import PeerProbe  # not needed by a running node
 
     identity = load_identity(config.path(config.node.keys))
-    asking = PeerProbe(identity, load_genesis(config.path(config.node.genesis)))
+    probe = PeerProbe(identity, load_genesis(config.path(config.node.genesis)))
     own_key = identity.description(rpc_address="").tls_key
-    answer = await asking.ask(config.rpc.listen, own_key, WorkLeft, method=MAINTENANCE, body=body)
-    if isinstance(answer, DialFailure):
+    response = await probe.ask(
+        config.rpc.listen, own_key, DrainStatus, method=MAINTENANCE, body=body
+    )
+    if isinstance(response, DialFailure):
         raise Unavailable(
-            f"the node does not answer at {config.rpc.listen}: {answer.why}",
-            remedy="A node that does not run can be worked on at once. Else see "
-            "`concordat-node doctor`.",
+            f"the node does not answer at {config.rpc.listen}: {response.why}",
+            remedy=(
+                "A stopped node does not need to be drained. If it should be running, run "
+                "`concordat-node doctor`."
+            ),
         )
-    return answer
+    return response

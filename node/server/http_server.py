@@ -35,20 +35,20 @@ class AppServer:
     accepts the connections and hands them to Uvicorn, which listens on no socket of its own.
 
     Args:
-        service: The department that runs the node.
+        department: The department that runs the node.
         bound_socket: The socket to listen on. The server closes it when it stops.
         tls: Returns the TLS context for the next connection, or None for plain HTTP.
     """
 
     def __init__(
         self,
-        service: Department,
+        department: Department,
         bound_socket: socket.socket,
         *,
         tls: Callable[[], ssl.SSLContext | None] = lambda: None,
     ) -> None:
         config = uvicorn.Config(
-            make_app(service),
+            make_app(department),
             http="h11",
             ws="none",
             lifespan="off",
@@ -64,7 +64,7 @@ class AppServer:
         self._listener = Listener(
             bound_socket,
             lambda slot: _CountedProtocol(self._uvicorn, slot),
-            places_max=lambda: connection_limit(service.node.config.http),
+            places_max=lambda: connection_limit(department.node.config.http),
             tls=tls,
             handshake_s=TLS_TIMEOUT_S,
             close_s=TLS_TIMEOUT_S,

@@ -8,21 +8,21 @@ from collections.abc import Callable
 
 import structlog
 
-from node.config import Config, check_address
+from node.config import Config, parse_address
 from node.credentials.tls_certificate import AppCertificate
 from node.replica.errors import StateSyncDiverged
 from node.server.http_server import AppServer
-from node.server.reload import reloading
-from node.server.wiring import running
+from node.server.reload import hot_reload
+from node.server.wiring import run_node
 from node.system.listener import bind
 from node.system.rlimits import raise_descriptor_limit
 from node.tasks.department import Department
 from node.tasks.state_sync import NOBODY, find_giver, open_store_unless
 
-GARBAGE_ALLOCATIONS = 20_000
-"""Allocations, less releases, between two searches for cyclic garbage among young objects.
+GC_THRESHOLD = 20_000
+"""Threshold of the youngest garbage collector generation (allocations minus deallocations).
 
-With the default of Python 3.11, the collector would stop the event loop 28 times as often.
+With Python 3.11's default, the collector would pause the event loop 28 times as often.
 """
 
 
@@ -30,86 +30,103 @@ log = structlog.get_logger("concordat")
 
 
 async def serve(config: Config, *, ready: Callable[[Department], None] | None = None) -> None:
-    """Run a node with its HTTP interface until SIGTERM, SIGINT or a failure that ends it.
+    """Run a node and its HTTP server until SIGTERM, SIGINT or a fatal error.
 
-    SIGHUP reloads what can change meanwhile (`node.server.reload`). Raises NodeError with a
-    remedy. ready: called once everything listens.
+    SIGHUP reloads the configuration (see `node.server.reload`).
+
+    Args:
+        ready: Called once all ports are listening.
+
+    Raises:
+        NodeError: The node could not start, or has failed.
     """
     raise_descriptor_limit()
-    stop, hang_up = asyncio.Event(), asyncio.Event()
+    stop, sighup = asyncio.Event(), asyncio.Event()
     loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stop.set)
-    loop.add_signal_handler(signal.SIGHUP, hang_up.set)
-    giver: str | None = None
+    for signal_number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(signal_number, stop.set)
+    loop.add_signal_handler(signal.SIGHUP, sighup.set)
+    snapshot_source: str | None = None
     while not stop.is_set():
-        giver = await _serve(config, ready, giver, stop=stop, hang_up=hang_up)
-        if giver is None:
+        snapshot_source = await _serve_once(
+            config, ready, snapshot_source, stop=stop, sighup=sighup
+        )
+        if snapshot_source is None:
             return
-        log.info("the node begins anew", address=giver)
+        log.info("restarting the node", address=snapshot_source)
 
 
-async def _serve(
+async def _serve_once(
     config: Config,
     ready: Callable[[Department], None] | None,
-    giver: str | None,
+    snapshot_source: str | None,
     *,
     stop: asyncio.Event,
-    hang_up: asyncio.Event,
+    sighup: asyncio.Event,
 ) -> str | None:
-    """Run a node as `serve` does, until `stop` is set, or it has to begin anew with a state.
+    """Run the node until `stop` is set or it has to restart for a state sync.
 
-    giver: address of a member whose state it begins with now, or NOBODY. Returns that for the next
-    time.
+    Args:
+        snapshot_source: Address of the peer to sync the state from before starting, or the sentinel
+            that selects replaying all blocks. None for a normal start.
+
+    Returns:
+        The `snapshot_source` for the next run, or None to exit.
     """
     certificate = AppCertificate(config)
-    listener = listen(config.http.listen)
+    listener = bind_http_socket(config.http.listen)
     try:
-        store = await open_store_unless(stop, config, giver)
+        store = await open_store_unless(stop, config, snapshot_source)
         if store is None:
             return None
-        async with running(config, store) as service, reloading(service, certificate, hang_up):
-            server = AppServer(service, listener, tls=lambda: certificate.context)
+        async with (
+            run_node(config, store) as department,
+            hot_reload(department, certificate, sighup),
+        ):
+            server = AppServer(department, listener, tls=lambda: certificate.context)
             serving = asyncio.create_task(server.serve())
-            _settle_memory()
+            _tune_garbage_collector()
             if ready is not None:
-                listener.listen()  # the server accepts in its first turn, and apps may be faster
-                ready(service)
-            failed = service.node.failed
-            looking = asyncio.create_task(find_giver(service.node, tried=giver is not None))
+                listener.listen()  # clients may connect before the server task has started
+                ready(department)
+            failed = department.node.failed
+            finding_source = asyncio.create_task(
+                find_giver(department.node, tried=snapshot_source is not None)
+            )
             stopping = asyncio.create_task(stop.wait())
-            ends = (failed, looking, serving, stopping)
-            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            giver = looking.result() if looking.done() else None
-            looking.cancel()
+            exit_conditions = (failed, finding_source, serving, stopping)
+            await asyncio.wait(exit_conditions, return_when=asyncio.FIRST_COMPLETED)
+            snapshot_source = finding_source.result() if finding_source.done() else None
+            finding_source.cancel()
             stopping.cancel()
-            service.node.events.stop()
+            department.node.events.stop()
             server.stop()
             await serving
             if failed.done():
                 error = failed.result()
                 if isinstance(error, StateSyncDiverged):
-                    log.warning("the node executes every block instead", why=str(error))
+                    log.warning("state sync diverged; replaying all blocks instead", why=str(error))
                     return NOBODY
                 raise error
-        return giver
+        return snapshot_source
     finally:
-        gc.unfreeze()  # else libraries report frozen objects as leaked at exit
+        gc.unfreeze()  # otherwise libraries report frozen objects as leaked at exit
         listener.close()
 
 
-def _settle_memory() -> None:
-    """Exclude all present objects from garbage collection, and collect the others less often.
+def _tune_garbage_collector() -> None:
+    """Freeze the objects created at startup, and run the garbage collector less often.
 
-    Present objects stay, and most others are freed without the collector. A full collection
-    has to be rare: with thousands of connections it takes longer than the election timeout.
+    Startup objects live until exit, and most later ones are freed by reference counting. Full
+    collections must be rare: with thousands of connections, one takes longer than the election
+    timeout.
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(GARBAGE_ALLOCATIONS, 20, 20)
+    gc.set_threshold(GC_THRESHOLD, 20, 20)
 
 
-def listen(address: str) -> socket.socket:
-    """Bind a socket for apps to host:port. It does not listen yet. Raises Unavailable."""
-    host, port = check_address("http.listen", address)
+def bind_http_socket(address: str) -> socket.socket:
+    """Bind the HTTP socket to host:port without listening yet. Raises Unavailable."""
+    host, port = parse_address("http.listen", address)
     return bind("apps", host, port, setting="http.listen")

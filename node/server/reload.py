@@ -1,9 +1,9 @@
-"""Reloading of settings, sources, tokens and the certificate for apps while a node runs.
+"""Hot reload of settings, sources, tokens and the HTTP TLS certificate.
 
-On SIGHUP the node loads the configuration file and the files that it names. It also notices a
-renewed certificate by itself. If a file cannot be used, the node keeps all that it has loaded
-before. An alarm says why until the same files are loaded: a renewed certificate does not end the
-alarm about a configuration.
+On SIGHUP, the node reloads its configuration file and the files that it references. A renewed
+certificate is also picked up without a signal. A reload is all or nothing: if any file is invalid,
+the node keeps its previous configuration and raises an alarm. The alarm is cleared only when the
+same files load successfully, so renewing the certificate does not clear a configuration alarm.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from functools import partial
 
 import structlog
 
-from node.config import load_config, load_guest, renewed
+from node.config import apply_reloadable, load_config, load_hosted_config
 from node.credentials.tls_certificate import AppCertificate, Stamp
 from node.credentials.tokens import Tokens
 from node.replica.errors import NodeError
@@ -25,74 +25,88 @@ from node.system.files import unavailable
 from node.system.periodic import Worker, background_tasks, run_periodically
 from node.tasks.department import Department
 
-WATCH_S = 10.0
-"""Seconds between two checks of the certificate's files."""
+CERTIFICATE_POLL_INTERVAL_S = 10.0
+"""Interval between checks of the certificate files for changes."""
 
 CONFIGURATION, CERTIFICATE = "configuration", "certificate"
-"""The two causes of the alarm `not-reloaded`."""
+"""The two subjects of the `reload-failed` alarm."""
 
 log = structlog.get_logger("concordat")
 
 
 @asynccontextmanager
-async def reloading(
-    service: Department, certificate: AppCertificate, hang_up: asyncio.Event
+async def hot_reload(
+    department: Department, certificate: AppCertificate, sighup: asyncio.Event
 ) -> AsyncIterator[None]:
-    """Reload a node's settings and check its sources while the context lasts.
+    """Reload the configuration and monitor the sources while the context is active.
 
-    hang_up: set by each SIGHUP.
+    Args:
+        sighup: Set on each SIGHUP.
     """
-    work = _Reloading(service, certificate)
-    workers: list[Worker] = [work.watch_certificate, partial(work.obey, hang_up)]
-    workers += [SourceMonitor(each).run for each in service.departments]
+    reloader = _Reloader(department, certificate)
+    workers: list[Worker] = [reloader.watch_certificate, partial(reloader.watch_sighup, sighup)]
+    workers += [SourceMonitor(served).run for served in department.departments]
     try:
         async with background_tasks(workers):
             yield
     finally:
-        work.close()
+        reloader.close()
 
 
-class _Reloading:
-    """The reloading of files, in threads and one attempt at a time."""
+class _Reloader:
+    """Performs reloads one at a time, reading files in worker threads."""
 
-    def __init__(self, service: Department, certificate: AppCertificate) -> None:
-        self._service = service
+    def __init__(self, department: Department, certificate: AppCertificate) -> None:
+        self._department = department
         self._certificate = certificate
-        self._former: set[Sources] = set()
-        self._last_stamp: Stamp | None = None
+        self._retired_sources: set[Sources] = set()
+        self._last_signature: Stamp | None = None
 
-    async def obey(self, hang_up: asyncio.Event) -> None:
-        """Reload everything after each signal."""
+    async def watch_sighup(self, sighup: asyncio.Event) -> None:
+        """Reload everything on each SIGHUP, until cancelled."""
         while True:
-            await hang_up.wait()
-            hang_up.clear()
-            await self._try(self._reload, CONFIGURATION)
+            await sighup.wait()
+            sighup.clear()
+            await self._try_reload(self._reload, CONFIGURATION)
 
     async def watch_certificate(self) -> None:
         """Reload the certificate whenever its files change, until cancelled."""
-        await run_periodically(self._check_certificate, interval_s=WATCH_S, delay_s=WATCH_S)
+        await run_periodically(
+            self._check_certificate,
+            interval_s=CERTIFICATE_POLL_INTERVAL_S,
+            delay_s=CERTIFICATE_POLL_INTERVAL_S,
+        )
 
     async def _check_certificate(self) -> None:
-        """Load changed files once they are stable, because certificate and key are two writes."""
-        stamp = await asyncio.to_thread(self._certificate.changed)
-        if stamp is not None and stamp == self._last_stamp:
-            await self._try(self._renew_certificate, CERTIFICATE)
-        self._last_stamp = stamp
+        """Load changed files once they are stable: certificate and key are written separately."""
+        signature = await asyncio.to_thread(self._certificate.changed)
+        if signature is not None and signature == self._last_signature:
+            await self._try_reload(self._renew_certificate, CERTIFICATE)
+        self._last_signature = signature
 
     async def _reload(self) -> None:
-        node = self._service.node
-        wanted = await asyncio.to_thread(load_config, node.config.file)
-        config, late = renewed(node.config, wanted)
-        guests = self._service.guests
-        names = [guest.author.department for guest in guests]
+        node = self._department.node
+        new_config = await asyncio.to_thread(load_config, node.config.file)
+        config, needs_restart = apply_reloadable(node.config, new_config)
+        hosted_departments = self._department.hosted_departments
+        names = [hosted.signer.department for hosted in hosted_departments]
         configs = [config]
-        configs += [await asyncio.to_thread(load_guest, node.config, name) for name in names]
+        configs += [
+            await asyncio.to_thread(load_hosted_config, node.config, name) for name in names
+        ]
         loaded: list[Sources] = []
         try:
-            for each in configs:
-                await asyncio.to_thread(Tokens(each.base / each.node.tokens).all)
+            for department_config in configs:
+                await asyncio.to_thread(
+                    Tokens(department_config.base / department_config.node.tokens).all
+                )
                 loaded.append(
-                    await asyncio.to_thread(load_sources, each.sources, each.base, file=each.file)
+                    await asyncio.to_thread(
+                        load_sources,
+                        department_config.sources,
+                        department_config.base,
+                        file=department_config.file,
+                    )
                 )
             await asyncio.to_thread(self._certificate.load, config)
         except Exception:
@@ -100,46 +114,51 @@ class _Reloading:
                 sources.close()
             raise
         node.reconfigure(config)
-        for guest, own in zip(guests, configs[1:], strict=True):
-            guest.folder = own
-        for service, each, sources in zip(self._service.departments, configs, loaded, strict=True):
-            service.tokens.path = each.base / each.node.tokens
-            self._retire(service.sources.renew(sources))
-        node.alarms.is_over("not-reloaded", about=CERTIFICATE)
-        log.info("configuration reloaded", counts_from_the_next_start=late)
+        for hosted, hosted_config in zip(hosted_departments, configs[1:], strict=True):
+            hosted.hosted_config = hosted_config
+        for department, department_config, sources in zip(
+            self._department.departments, configs, loaded, strict=True
+        ):
+            department.tokens.path = department_config.base / department_config.node.tokens
+            self._retire(department.sources.renew(sources))
+        node.alarms.is_over("reload-failed", about=CERTIFICATE)
+        log.info("configuration reloaded", needs_restart=needs_restart)
 
-    def _retire(self, former: Sources) -> None:
-        """Close former sources once all that wait for them or read them have ended."""
+    def _retire(self, sources: Sources) -> None:
+        """Close replaced sources once all queued and running queries have had time to finish."""
 
         def close() -> None:
-            self._former.discard(former)
-            former.close()
+            self._retired_sources.discard(sources)
+            sources.close()
 
-        self._former.add(former)
-        timeout_s = self._service.node.config.limits.source_timeout_ms / 1000
+        self._retired_sources.add(sources)
+        timeout_s = self._department.node.config.limits.source_timeout_ms / 1000
         asyncio.get_running_loop().call_later(2 * timeout_s, close)
 
     def close(self) -> None:
-        """Close former sources that are still open."""
-        for former in self._former:
-            former.close()
+        """Close the replaced sources that are still open."""
+        for sources in self._retired_sources:
+            sources.close()
 
     async def _renew_certificate(self) -> None:
-        await asyncio.to_thread(self._certificate.load, self._service.node.config)
-        log.info("certificate for apps renewed")
+        await asyncio.to_thread(self._certificate.load, self._department.node.config)
+        log.info("HTTP TLS certificate reloaded")
 
-    async def _try(self, work: Callable[[], Awaitable[None]], about: str) -> None:
-        """Do one task at a time. A failure is an alarm until the same task succeeds."""
-        alarms = self._service.node.alarms
-        async with self._service.shared.reloading:
+    async def _try_reload(self, reload: Callable[[], Awaitable[None]], about: str) -> None:
+        """Run a reload under the lock. A failure raises an alarm until the same reload succeeds."""
+        alarms = self._department.node.alarms
+        async with self._department.shared.reload_lock:
             try:
-                await work()
+                await reload()
             except (NodeError, OSError) as error:
-                known = unavailable(error) if isinstance(error, OSError) else error
-                detail = f"{known}; what was loaded before counts. {known.remedy}"
-                asked = about == CONFIGURATION
-                alarms.stands(Alarm("not-reloaded", detail), about=about, asked=asked)
+                node_error = unavailable(error) if isinstance(error, OSError) else error
+                detail = (
+                    f"{node_error}; the previous configuration remains in effect. "
+                    f"{node_error.remedy}"
+                )
+                is_requested = about == CONFIGURATION
+                alarms.stands(Alarm("reload-failed", detail), about=about, asked=is_requested)
             except Exception:
-                log.exception("a fault of this program: what was loaded before counts")
+                log.exception("unexpected error during reload; the previous configuration is kept")
             else:
-                alarms.is_over("not-reloaded", about=about)
+                alarms.is_over("reload-failed", about=about)

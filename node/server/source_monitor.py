@@ -1,8 +1,8 @@
-"""Source checks: can each source serve its dataset? They run before an app asks for it.
+"""Checks that each source can serve its dataset, before an application requests it.
 
-`concordat-node doctor` and a running node use the same function. The source has to open, and the
-rows of a sample have to fit the published fields. A running node raises an alarm about a source
-that cannot serve. It does not end, because the ledger needs its vote.
+The source must be reachable, and a sample of its rows must match the published fields.
+`concordat-node doctor` runs the same check. A running node raises an alarm for a failing source but
+does not exit, because consensus needs its vote.
 """
 
 import asyncio
@@ -20,134 +20,137 @@ from node.sources.base import Source, SourceMisbehaved, SourceUnavailable
 from node.system.periodic import run_periodically
 from node.tasks.department import Department
 
-LOOK_S = 10.0
-"""Seconds between two checks for sources that are new, changed or could not serve their dataset.
+POLL_INTERVAL_S = 10.0
+"""Interval between polls for sources that are new, changed or due for a retry.
 
-So a large new file is read through before an app asks for it.
+The check also scans a large new file before the first request needs it.
 """
 
-WAIT_S_MAX = 600.0
-"""Longest pause before a source that cannot serve is read again, in seconds.
+BACKOFF_S_MAX = 600.0
+"""Upper limit of the exponential backoff for a failing source. Sampling loads its backend."""
 
-Samples are work for the source's system.
-"""
+PROBE_INTERVAL_S = 60.0
+"""Interval between connection probes of a healthy source, whose password may have changed."""
 
-OPEN_S = 60.0
-"""Seconds between two attempts to open a source that could serve: a password may have changed."""
-
-_OPEN = (
-    "Is it there and running? Are its address, user and password right in `[sources]`, and may the "
-    "node's user read its file? After a change of node.toml: `systemctl reload concordat`."
+_CONNECTION_REMEDY = (
+    "Check that the source is running, that its URL, user and password in `[sources]` are "
+    "correct, and that the node's user may read its file. After changing node.toml, run "
+    "`systemctl reload concordat`."
 )
-_FIT = (
-    "Correct the source, or `columns` in its configuration. The type of a published field stays: "
-    "for another type publish another dataset."
+_SCHEMA_REMEDY = (
+    "Correct the source, or its `columns` setting. The type of a published field cannot change; "
+    "publish a new dataset instead."
 )
 
 log = structlog.get_logger("concordat")
 
 
-def offered_fields(view: View, publisher: str, name: str) -> tuple[SourceField, ...]:
-    """Return the fields of a dataset as it is published now. An unpublished one has none."""
-    known = catalogue.dataset(view, publisher, name)
-    return () if known is None else _fields(known)
+def published_fields(view: View, publisher: str, name: str) -> tuple[SourceField, ...]:
+    """Return the currently published fields of a dataset, or none if it is not published."""
+    dataset = catalogue.get_dataset(view, publisher, name)
+    return () if dataset is None else _source_fields(dataset)
 
 
-def _fields(known: catalogue.Dataset) -> tuple[SourceField, ...]:
-    if known.status == "withdrawn":
+def _source_fields(dataset: catalogue.Dataset) -> tuple[SourceField, ...]:
+    if dataset.status == "withdrawn":
         return ()
     return tuple(
-        SourceField(name, kind, name == known.subject_field) for name, kind in known.fields
+        SourceField(name, kind, name == dataset.subject_field) for name, kind in dataset.fields
     )
 
 
-def faults_of(
+def check_source(
     dataset: str, source: Source, fields: tuple[SourceField, ...], *, names_rows: bool = False
 ) -> list[NodeError]:
-    """Return the reasons why a source cannot serve its dataset, if there are any. Blocks.
+    """Return the reasons why a source cannot serve its dataset, if any. Performs blocking I/O.
 
-    fields: none if the dataset is not published. Then the source only has to open. names_rows: see
-    `Source.sample`. Alarms name none, because they go into logs and mails.
+    Args:
+        fields: The published fields. If empty, only the connection is checked.
+        names_rows: See `Source.sample`. Alarms do not identify rows, because they end up in logs
+            and emails.
     """
     try:
         source.probe()
-        found = source.sample(fields, names_rows=names_rows) if fields else {}
+        mismatches = source.sample(fields, names_rows=names_rows) if fields else {}
     except (SourceUnavailable, SourceMisbehaved) as error:
-        return [ConfigInvalid(f"sources.{error}", remedy=_OPEN)]
-    names: dict[str, list[str]] = {}
-    for name, why in found.items():
-        names.setdefault(why, []).append(name)
+        return [ConfigInvalid(f"sources.{error}", remedy=_CONNECTION_REMEDY)]
+    fields_by_reason: dict[str, list[str]] = {}
+    for name, reason in mismatches.items():
+        fields_by_reason.setdefault(reason, []).append(name)
     return [
         ConfigInvalid(
-            f"{dataset} cannot hand over the field {', '.join(several)}: {why}", remedy=_FIT
+            f"{dataset} cannot serve the field {', '.join(field_names)}: {reason}",
+            remedy=_SCHEMA_REMEDY,
         )
-        for why, several in names.items()
+        for reason, field_names in fields_by_reason.items()
     ]
 
 
-class _JudgedSource(NamedTuple):
-    """A checked source. known: the source, its version and the fields that were checked.
+class _CheckResult(NamedTuple):
+    """The outcome of a source's last check.
 
-    fits: True if it can serve its dataset. pause_s: time to the next check. again_s: when that is,
-    by the loop's clock.
+    Attributes:
+        inputs: The source, its version and the fields that were checked.
+        is_healthy: True if the source can serve its dataset.
+        interval_s: Delay until the next check.
+        next_check_s: Time of the next check, on the event loop's clock.
     """
 
-    known: tuple[Source, object, tuple[SourceField, ...]]
-    fits: bool
-    pause_s: float
-    again_s: float
+    inputs: tuple[Source, object, tuple[SourceField, ...]]
+    is_healthy: bool
+    interval_s: float
+    next_check_s: float
 
 
 class SourceMonitor:
-    """The source checks of a running node, which reports faults as alarms."""
+    """Checks a department's sources in the background and raises alarms for those that fail."""
 
-    def __init__(self, service: Department) -> None:
-        self._service = service
-        self._judged: dict[str, _JudgedSource] = {}
+    def __init__(self, department: Department) -> None:
+        self._department = department
+        self._results: dict[str, _CheckResult] = {}
 
     async def run(self) -> None:
-        """Check each source when it, its file or dataset is new, and again until it can serve.
+        """Monitor the sources until cancelled.
 
-        Then it is opened from time to time.
+        A source is checked in full whenever it, its file or its dataset changes, and again with
+        exponential backoff while it fails. A healthy source is only probed.
         """
-        await run_periodically(self._look, interval_s=LOOK_S)
+        await run_periodically(self._check_due_sources, interval_s=POLL_INTERVAL_S)
 
-    async def _look(self) -> None:
-        """Check the sources that are due."""
-        node, about = self._service.node, self._service.unique
-        present = dict(self._service.sources)
-        for name in set(self._judged) - set(present):
-            del self._judged[name]
-            node.alarms.is_over("source-unfit", about=about(name))
-        for name, source in present.items():
+    async def _check_due_sources(self) -> None:
+        node, qualify = self._department.node, self._department.qualified_name
+        sources = dict(self._department.sources)
+        for name in set(self._results) - set(sources):
+            del self._results[name]
+            node.alarms.is_over("source-incompatible", about=qualify(name))
+        for name, source in sources.items():
             try:
-                await self._judge(name, source)
-            except Exception:  # a source that was closed meanwhile, or a driver's own fault
-                log.exception("a source could not be judged", dataset=name)
+                await self._check_if_due(name, source)
+            except Exception:  # the source was closed concurrently, or its driver has a bug
+                log.exception("could not check a source", dataset=name)
 
-    async def _judge(self, name: str, source: Source) -> None:
-        """Check the source of a dataset if it is due."""
-        node, about = self._service.node, self._service.unique(name)
+    async def _check_if_due(self, name: str, source: Source) -> None:
+        node, qualified_name = self._department.node, self._department.qualified_name(name)
         now_s = asyncio.get_running_loop().time
-        in_thread = self._service.sources.in_thread
-        fields = offered_fields(node.view(), self._service.author.department, name)
-        known = (source, await in_thread(source.version), fields)
-        last = self._judged.get(name)
-        if last is not None and last.known != known:
+        in_thread = self._department.sources.in_thread
+        fields = published_fields(node.view(), self._department.signer.department, name)
+        inputs = (source, await in_thread(source.version), fields)
+        last = self._results.get(name)
+        if last is not None and last.inputs != inputs:
             last = None
-        if last is not None and now_s() < last.again_s:
+        if last is not None and now_s() < last.next_check_s:
             return
-        has_fitted = last is not None and last.fits  # then it only has to open
-        faults = await in_thread(faults_of, name, source, () if has_fitted else fields)
-        if not faults:
-            pause_s = OPEN_S
-        elif last is None or last.fits:
-            pause_s = LOOK_S
+        was_healthy = last is not None and last.is_healthy  # a probe is then enough
+        errors = await in_thread(check_source, name, source, () if was_healthy else fields)
+        if not errors:
+            interval_s = PROBE_INTERVAL_S
+        elif last is None or last.is_healthy:
+            interval_s = POLL_INTERVAL_S
         else:
-            pause_s = min(2 * last.pause_s, WAIT_S_MAX)
-        self._judged[name] = _JudgedSource(known, not faults, pause_s, now_s() + pause_s)
-        if faults:
-            told = " ".join(f"{fault}. {fault.remedy}" for fault in faults)
-            node.alarms.stands(Alarm("source-unfit", told), about=about)
+            interval_s = min(2 * last.interval_s, BACKOFF_S_MAX)
+        self._results[name] = _CheckResult(inputs, not errors, interval_s, now_s() + interval_s)
+        if errors:
+            detail = " ".join(f"{error}. {error.remedy}" for error in errors)
+            node.alarms.stands(Alarm("source-incompatible", detail), about=qualified_name)
         else:
-            node.alarms.is_over("source-unfit", about=about)
+            node.alarms.is_over("source-incompatible", about=qualified_name)

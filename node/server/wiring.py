@@ -7,27 +7,27 @@ from collections.abc import AsyncIterator
 from functools import partial
 from itertools import chain
 
-from node.config import Config, load_guest
+from node.config import Config, load_hosted_config
 from node.credentials.identity import load_identity
 from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import Tokens
 from node.errors import Unavailable
-from node.exchange.auto_approval import Approver
+from node.exchange.auto_approval import AutoApprover
 from node.exchange.bulk import VALID_MS as BULK_VALID_MS
-from node.exchange.bulk import Bulk
-from node.exchange.bulk_journal import Journal
+from node.exchange.bulk import BulkImporter
+from node.exchange.bulk_journal import BulkJournal
 from node.exchange.consumer import Consumer
 from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.idempotency_store import IdempotencyStore
 from node.exchange.provider import Provider
 from node.exchange.spool import Spool
-from node.exchange.subject_tags import TAG_KEY, TagKeys
+from node.exchange.subject_tags import TAG_KEY_METHOD, TagKeys
 from node.exchange.vault import open_vault
 from node.peers.rpc import RpcHandler, method_of
-from node.privacy.access_log import TOLD, AccessLogService
-from node.privacy.inquiries import ANSWERS, ASK, Inquiries
-from node.privacy.portal_grants import Portals
-from node.privacy.usage_index import LISTED, OPENED, UsageIndexer
+from node.privacy.access_log import DETAILS_METHOD, AccessLogService
+from node.privacy.inquiries import INQUIRY_METHOD, REPLIES_METHOD, InquiryService
+from node.privacy.portal_grants import PortalGrantManager
+from node.privacy.usage_index import INDEX_ENTRY_METHOD, OPEN_TAGS_METHOD, UsageIndexer
 from node.runtime.node import CONTINUATION, Node
 from node.server import drain
 from node.server.admin_log import AdminLog
@@ -37,154 +37,165 @@ from node.system.files import private_folder
 from node.system.periodic import Worker, background_tasks
 from node.tasks.announcer import announce
 from node.tasks.block_sync import BLOCKS, BlockFetcher
-from node.tasks.department import Department, SharedServices
+from node.tasks.department import Department, SharedComponents
 from node.tasks.health import HEALTH, Health
 from node.tasks.state_sync import SnapshotServer
 from node.tasks.successor_ledger import serve_continuation, watch_continuation
 from node.tasks.usage_stats import UsageStats
 from node.tasks.witness_client import WitnessClient
 
-STOP_S = 30.0
-"""Limit of the seconds for which a node that stops waits for its last records."""
+SHUTDOWN_TIMEOUT_S = 30.0
+"""Maximum time that a stopping node waits for its last records to be certified."""
 
 
 @contextlib.asynccontextmanager
-async def running(config: Config, store: LevelStore | None = None) -> AsyncIterator[Department]:
-    """Run a node with its peers and its gateway, but without HTTP. Raises NodeError.
+async def run_node(config: Config, store: LevelStore | None = None) -> AsyncIterator[Department]:
+    """Run a node, including peer connections and data exchange, but without the HTTP server.
 
-    store: the node's, if it is open already.
+    Args:
+        store: The node's store, if it is already open.
+
+    Raises:
+        NodeError: The node cannot start.
     """
-    _check_temporary_folder()
+    _check_temp_directory()
     node = Node(config, store)
     try:
-        service = _assemble(node, config)
-        fetching, states = BlockFetcher(node), SnapshotServer(node)
+        owner = _assemble(node, config)
+        block_fetcher, snapshot_server = BlockFetcher(node), SnapshotServer(node)
     except BaseException:
         await node.stop()
         raise
     try:
         await node.start(
-            _exchanges(service) | states.handlers | {BLOCKS: fetching.serve},
+            _department_rpc_handlers(owner)
+            | snapshot_server.handlers
+            | {BLOCKS: block_fetcher.serve},
             always={
-                HEALTH: service.health.serve,
+                HEALTH: owner.health.serve,
                 CONTINUATION: serve_continuation(node),
-                drain.MAINTENANCE: partial(drain.serve, service),
+                drain.MAINTENANCE: partial(drain.serve, owner),
             },
         )
-        for each in service.departments:
-            each.provider.recover()
-        async with background_tasks(_workers(service, fetching, states)):
-            yield service
+        for department in owner.departments:
+            department.provider.recover()
+        async with background_tasks(_background_workers(owner, block_fetcher, snapshot_server)):
+            yield owner
     finally:
         if not node.failed.done():
-            sides = [(each.provider.stop(), each.consumer.stop()) for each in service.departments]
-            giving_up = asyncio.get_running_loop().call_later(STOP_S, node.events.stop)
-            await asyncio.gather(*chain.from_iterable(sides), return_exceptions=True)
-            giving_up.cancel()
+            shutdowns = [
+                (department.provider.stop(), department.consumer.stop())
+                for department in owner.departments
+            ]
+            deadline = asyncio.get_running_loop().call_later(SHUTDOWN_TIMEOUT_S, node.events.stop)
+            await asyncio.gather(*chain.from_iterable(shutdowns), return_exceptions=True)
+            deadline.cancel()
         await node.stop()
-        for each in service.departments:
-            await each.retries.close()
-            each.indexing.close()
-            each.vault.close()
-            each.journal.close()
-            each.sources.close()
+        for department in owner.departments:
+            await department.idempotent_exchanges.close()
+            department.usage_indexer.close()
+            department.vault.close()
+            department.bulk_journal.close()
+            department.sources.close()
 
 
-def _workers(service: Department, fetching: BlockFetcher, states: SnapshotServer) -> list[Worker]:
+def _background_workers(
+    owner: Department, block_fetcher: BlockFetcher, snapshot_server: SnapshotServer
+) -> list[Worker]:
     """List the background tasks of the node and of each department that it serves."""
-    node = service.node
+    node = owner.node
     workers: list[Worker] = [
-        partial(announce, node, service.author),
-        fetching.run,
-        service.witnessed.run,
-        service.health.run,
-        states.run,
-        *(each.approver.run for each in service.departments),
-        *(AdminLog(each).run for each in service.departments),
-        *(each.indexing.run for each in service.departments),
-        *(each.portals.run for each in service.departments),
+        partial(announce, node, owner.signer),
+        block_fetcher.run,
+        owner.witness_client.run,
+        owner.health.run,
+        snapshot_server.run,
+        *(department.approver.run for department in owner.departments),
+        *(AdminLog(department).run for department in owner.departments),
+        *(department.usage_indexer.run for department in owner.departments),
+        *(department.portals.run for department in owner.departments),
         partial(watch_continuation, node),
     ]
-    if service.tallies is not None:
-        workers.append(service.tallies.run)
-    return workers + _notices(service)
+    if owner.usage_stats is not None:
+        workers.append(owner.usage_stats.run)
+    return workers + _notification_workers(owner)
 
 
-def _notices(service: Department) -> list[Worker]:
-    """Return the work that sends mails, for each department that wants some."""
-    wanted = [each for each in service.departments if each.config.mail.server]
-    if not wanted:
+def _notification_workers(owner: Department) -> list[Worker]:
+    """Return an email notification task for each department that has a mail server configured."""
+    departments = [department for department in owner.departments if department.config.mail.server]
+    if not departments:
         return []
-    from node.console.grant_cache import OpenGrants
-    from node.console.notifications import Notices  # other nodes save the memory
+    from node.console.grant_cache import GrantCache
+    from node.console.notifications import Notifier  # imported lazily to save memory
 
-    grants = OpenGrants()
-    return [Notices(each, grants).run for each in wanted]
+    grants = GrantCache()
+    return [Notifier(department, grants).run for department in departments]
 
 
-def _exchanges(service: Department) -> dict[str, RpcHandler]:
-    """Return the RPCs by which the node serves its department, and those that it hosts."""
+def _department_rpc_handlers(owner: Department) -> dict[str, RpcHandler]:
+    """Return the RPC handlers of the node's own department and of those that it hosts."""
     handlers: dict[str, RpcHandler] = {}
-    for each in service.departments:
-        provider, department = each.provider, each.author.department
+    for department in owner.departments:
+        provider, department_name = department.provider, department.signer.department
         for name, serve in (
             ("exchange", provider.serve),
             ("resume", provider.resume),
-            (TAG_KEY, provider.tag_keys.serve),
-            (OPENED, each.indexing.serve_tags),
-            (LISTED, each.indexing.serve_uses),
-            (TOLD, each.access_log.serve),
-            (ASK, each.asking.serve_question),
-            (ANSWERS, each.asking.serve_answers),
+            (TAG_KEY_METHOD, provider.tag_keys.serve),
+            (OPEN_TAGS_METHOD, department.usage_indexer.serve_tags),
+            (INDEX_ENTRY_METHOD, department.usage_indexer.serve_index_entry),
+            (DETAILS_METHOD, department.access_log.serve),
+            (INQUIRY_METHOD, department.inquiries.serve_inquiry),
+            (REPLIES_METHOD, department.inquiries.serve_replies),
         ):
-            handlers[method_of(name, department) if each.is_guest else name] = serve
+            handlers[method_of(name, department_name) if department.is_hosted else name] = serve
     return handlers
 
 
-def _check_temporary_folder() -> None:
-    """Check that there is a temporary folder, for TLS and file sources. Raises Unavailable."""
+def _check_temp_directory() -> None:
+    """Raise Unavailable if there is no temporary directory. TLS and file sources need one."""
     try:
         tempfile.gettempdir()
     except OSError:
         raise Unavailable(
-            "there is no folder for temporary files that this node may write to",
-            remedy="Set PrivateTmp=yes in the systemd unit, or TMPDIR to a folder of the node's.",
+            "no writable temporary directory was found",
+            remedy="Set PrivateTmp=yes in the systemd unit, or set TMPDIR to a writable directory.",
         ) from None
 
 
 def _assemble(node: Node, config: Config) -> Department:
-    shared = SharedServices(
+    shared = SharedComponents(
         node=node,
         health=Health(node),
-        witnessed=WitnessClient(node, config.witnesses),
-        tallies=UsageStats(node) if config.console.enabled else None,
+        witness_client=WitnessClient(node, config.witnesses),
+        usage_stats=UsageStats(node) if config.console.enabled else None,
     )
-    service = _assemble_department(shared, guest_config=None)
-    service.guests = tuple(
-        _assemble_department(shared, guest_config=load_guest(config, name))
-        for name in config.guests
+    owner = _assemble_department(shared, hosted_config=None)
+    owner.hosted_departments = tuple(
+        _assemble_department(shared, hosted_config=load_hosted_config(config, name))
+        for name in config.hosted_departments
     )
-    return service
+    return owner
 
 
-def _assemble_department(shared: SharedServices, *, guest_config: Config | None) -> Department:
+def _assemble_department(shared: SharedComponents, *, hosted_config: Config | None) -> Department:
     """Build the components of a hosted department, or of the node's own if there is no config."""
     node = shared.node
-    config = guest_config or node.config
+    config = hosted_config or node.config
     keys = config.path(config.node.keys)
-    identity = node.identity if guest_config is None else load_identity(keys)
+    identity = node.identity if hosted_config is None else load_identity(keys)
     tokens = Tokens(config.base / config.node.tokens)
-    tokens.all()  # reports a faulty file now
+    tokens.all()  # fail early if the file is invalid
     sources = load_sources(config.sources, config.base, file=config.file)
-    folder = config.path(config.node.spool)
-    private_folder(folder)
-    vault = open_vault(folder / "vault", identity, keys=keys, alarms=node.alarms)
-    journal = Journal(folder / "bulk", node.alarms)
+    spool_dir = config.path(config.node.spool)
+    private_folder(spool_dir)
+    vault = open_vault(spool_dir / "vault", identity, keys=keys, alarms=node.alarms)
+    journal = BulkJournal(spool_dir / "bulk", node.alarms)
 
-    def spool() -> Spool:
-        return Spool(folder, bytes_max=config.limits.spool_bytes_max)
+    def create_spool() -> Spool:
+        return Spool(spool_dir, bytes_max=config.limits.spool_bytes_max)
 
-    made = partial(
+    create_signer = partial(
         RecordSigner,
         ledger_id=node.ledger_id,
         department=config.node.department,
@@ -192,39 +203,45 @@ def _assemble_department(shared: SharedServices, *, guest_config: Config | None)
         clock=node.ledger_clock,
         store=node.store,
     )
-    author, bulk_author = made(), made(valid_ms=BULK_VALID_MS)
-    consumer = Consumer(node=node, author=author, vault=vault, spool=spool())
-    retained = IdempotencyStore(folder / "retained", identity, node.alarms, node.clock.now_ms)
-    indexing = UsageIndexer(node=node, author=author, vault=vault, folder=folder / "uses")
-    tag_keys = TagKeys(node=node, author=author, vault=vault)
-    access_log = AccessLogService(node=node, vault=vault, indexing=indexing, tag_keys=tag_keys)
+    signer, bulk_signer = create_signer(), create_signer(valid_ms=BULK_VALID_MS)
+    consumer = Consumer(node=node, author=signer, vault=vault, spool=create_spool())
+    idempotency_store = IdempotencyStore(
+        spool_dir / "retained", identity, node.alarms, node.clock.now_ms
+    )
+    usage_indexer = UsageIndexer(
+        node=node, author=signer, vault=vault, directory=spool_dir / "uses"
+    )
+    tag_keys = TagKeys(node=node, author=signer, vault=vault)
+    access_log = AccessLogService(node=node, vault=vault, indexer=usage_indexer, tag_keys=tag_keys)
     provider = Provider(
         node=node,
-        author=author,
+        author=signer,
         sources=sources,
         vault=vault,
-        spool=spool(),
+        spool=create_spool(),
         tag_keys=tag_keys,
         access_log=access_log,
     )
     return Department(
         shared=shared,
-        folder=guest_config,
-        author=author,
+        hosted_config=hosted_config,
+        signer=signer,
         tokens=tokens,
         sources=sources,
         vault=vault,
         provider=provider,
         consumer=consumer,
-        retries=IdempotentExchanges(node, consumer, retained),
-        journal=journal,
-        bulk_receipts=Bulk(
-            node=node, author=bulk_author, journal=journal, side="r", tag_keys=tag_keys
+        idempotent_exchanges=IdempotentExchanges(node, consumer, idempotency_store),
+        bulk_journal=journal,
+        bulk_receipts=BulkImporter(
+            node=node, author=bulk_signer, journal=journal, side="r", tag_keys=tag_keys
         ),
-        bulk_acknowledgements=Bulk(node=node, author=bulk_author, journal=journal, side="a"),
-        approver=Approver(node=node, author=author),
-        indexing=indexing,
+        bulk_acknowledgements=BulkImporter(
+            node=node, author=bulk_signer, journal=journal, side="a"
+        ),
+        approver=AutoApprover(node=node, author=signer),
+        usage_indexer=usage_indexer,
         access_log=access_log,
-        portals=Portals(node=node, author=author),
-        asking=Inquiries(node=node, author=author, vault=vault, showing=access_log),
+        portals=PortalGrantManager(node=node, author=signer),
+        inquiries=InquiryService(node=node, author=signer, vault=vault, access_log=access_log),
     )

@@ -19,7 +19,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
 from typing import Any
 from uuid import UUID
 
-from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value, canonical
+from contracts.catalogue import Condition, Query, QueryRefused, SourceField, Value, canonicalize
 from node.sources import locale_formats
 from node.sources.locale_formats import Notation, TextColumns
 
@@ -83,7 +83,7 @@ def to_value(
                 raw = locale_formats.plain(written, raw)
             elif field.type != "boolean":
                 locale_formats.check_plain(field, raw, written)
-        return canonical(field, _PLAIN[field.type](raw))
+        return canonicalize(field, _PLAIN[field.type](raw))
     except locale_formats.Ambiguous as error:
         raise CoercionError(f"{field.name} can be read in two ways: {error}") from None
     except ValueError as error:

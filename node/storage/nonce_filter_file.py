@@ -42,10 +42,10 @@ def keep(store: LevelStore, nonces: NonceFilter) -> None:
 
     The file is not synced, because a torn one is not used.
     """
-    tip, whole = store.get(store_keys.TIP_MARK), nonces.whole
+    tip, whole = store.get(store_keys.TIP_MARK), nonces.snapshot
     if tip is None or whole is None or parse_tip(tip).tree_size < LEAVES_MIN:
         return
-    if store.get(store_keys.JOINED_MARK) is not None:
+    if store.get(store_keys.BACKFILL_MARK) is not None:
         return
     path, rest = _path(store), _head(tip) + whole
     try:
@@ -62,7 +62,7 @@ def kept(store: LevelStore) -> bytearray | None:
     While older blocks are missing, remove it: it would seem to fit again once they are here.
     """
     tip = store.get(store_keys.TIP_MARK)
-    if store.get(store_keys.JOINED_MARK) is not None:
+    if store.get(store_keys.BACKFILL_MARK) is not None:
         with suppress(OSError):
             _path(store).unlink()
         return None

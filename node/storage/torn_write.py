@@ -22,12 +22,12 @@ from audit.sources.leveldb_files import (
     FIRST,
     FULL,
     HEADER_BYTES,
-    LogDamage,
-    fragment_fault,
+    LogCorruption,
+    check_fragment,
     live_logs,
     log_records,
     manifest_path,
-    read_live,
+    read_live_files,
 )
 from node.errors import StoreInUse
 from node.replica.errors import StoreCorrupt
@@ -67,7 +67,7 @@ def _mend_all(folder: Path) -> list[Cut]:
     if manifest is None:
         raise StoreCorrupt(f"{folder}: CURRENT does not name a manifest that is there")
     of_manifest = _mend(manifest)
-    live = read_live(folder)
+    live = read_live_files(folder)
     logs = live_logs(folder, live)
     first = folder / f"{live.log_number:06d}.log"
     if of_manifest is not None and live.log_number and first not in logs:
@@ -81,7 +81,7 @@ def _mend_all(folder: Path) -> list[Cut]:
 def _check_whole(path: Path) -> None:
     found = _first_damage(path.read_bytes())
     if found is not None:
-        raise StoreCorrupt(f"{path}: at {found[0]}: {found[1].what}")
+        raise StoreCorrupt(f"{path}: at {found[0]}: {found[1].description}")
 
 
 def _mend(path: Path) -> Cut | None:
@@ -91,8 +91,8 @@ def _mend(path: Path) -> Cut | None:
         return None
     offset, damage = found
     if _begins_after(content, offset):
-        raise StoreCorrupt(f"{path}: at {offset}: {damage.what}, and whole records follow")
-    end = damage.began
+        raise StoreCorrupt(f"{path}: at {offset}: {damage.description}, and whole records follow")
+    end = damage.record_offset
     kept = path.with_name(f"{path.name}.torn-{end}")
     _write_synced(kept, content[end:])
     with path.open("r+b") as file:
@@ -102,9 +102,9 @@ def _mend(path: Path) -> Cut | None:
     return Cut(path.name, end, len(content) - end, kept)
 
 
-def _first_damage(content: bytes) -> tuple[int, LogDamage] | None:
+def _first_damage(content: bytes) -> tuple[int, LogCorruption] | None:
     for offset, record in log_records(content):
-        if isinstance(record, LogDamage):
+        if isinstance(record, LogCorruption):
             return offset, record
     return None
 
@@ -114,7 +114,7 @@ def _begins_after(content: bytes, offset: int) -> bool:
     for match in _KINDS.finditer(content, offset + HEADER_BYTES):
         place = match.start() - (HEADER_BYTES - 1)
         inside = BLOCK_BYTES - place % BLOCK_BYTES >= HEADER_BYTES
-        if inside and not fragment_fault(content, place):
+        if inside and not check_fragment(content, place):
             return True
     return False
 

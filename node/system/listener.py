@@ -18,7 +18,7 @@ import ssl
 from collections.abc import Callable, Iterator
 from typing import Protocol, TypeAlias
 
-from node.errors import cannot_listen
+from node.errors import listen_error
 
 BACKLOG = 1_024
 """Connections that the system completes before they are accepted."""
@@ -40,7 +40,7 @@ def bind(what: str, host: str, port: int, *, setting: str) -> socket.socket:
         listener.bind((host, port))
     except OSError as error:
         listener.close()
-        raise cannot_listen(what, setting, f"{host}:{port}", error) from None
+        raise listen_error(what, setting, f"{host}:{port}", error) from None
     return listener
 
 

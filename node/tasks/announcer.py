@@ -4,8 +4,8 @@ import asyncio
 
 import structlog
 
-from contracts.consortium import RULES_KNOWN, NodeSupports, supported_rules
-from contracts.consortium import node as state_of
+from contracts.consortium import RULES_SUPPORTED, NodeSupports, get_supported_rules
+from contracts.consortium import get_node as state_of
 from contracts.keys import NodeMove
 from contracts.state import View
 from node.config import Config
@@ -48,8 +48,8 @@ async def announce(node: Node, author: RecordSigner) -> None:
 
 def _news(view: View, node_id: bytes, address: str, config: Config) -> UnsignedRecord | None:
     """Return what the ledger does not know yet, or None. address: the one that it knows."""
-    if supported_rules(view, node_id) != RULES_KNOWN:
-        return UnsignedRecord("node.supports", NodeSupports(node_id, RULES_KNOWN), "node")
+    if get_supported_rules(view, node_id) != RULES_SUPPORTED:
+        return UnsignedRecord("node.supports", NodeSupports(node_id, RULES_SUPPORTED), "node")
     if config.rpc.address not in {"", address}:
         return UnsignedRecord("node.move", NodeMove(node_id, config.rpc.address), "node")
     return None

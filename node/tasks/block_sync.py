@@ -92,7 +92,9 @@ class BlockFetcher:
         if node.identity.node_id not in node.replica.members:
             return
         view = node.executed_view()
-        found = ((each, consortium.node(view, each)) for each in consortium.nodes(view))
+        found = (
+            (each, consortium.get_node(view, each)) for each in consortium.get_active_nodes(view)
+        )
         members = {
             node_id.hex(): known.description.rpc_address
             for node_id, known in found
@@ -136,7 +138,7 @@ class BlockFetcher:
     async def _fetch(self, address: str) -> bool:
         """Ask once. Returns True if new blocks came, so that it makes sense to ask again."""
         node = self._node
-        wanted = node.replica.blocks_wanted()
+        wanted = node.replica.fallback_blocks_request()
         if wanted is None or node.network is None:
             return False
         answer = PEER_MESSAGE.decode(
@@ -147,6 +149,6 @@ class BlockFetcher:
         before = node.replica.chain.tip.height
         if not node.fetched(answer):
             return False
-        while node.replica.catches_up:
+        while node.replica.is_syncing_blocks:
             await asyncio.sleep(EXECUTING_S)
         return node.replica.chain.tip.height > before

@@ -1,4 +1,4 @@
-"""The parts of a node, as the HTTP interface and the command line use them."""
+"""Containers for a node's components, passed to the HTTP routes, the console and admin commands."""
 
 import asyncio
 from dataclasses import dataclass, field
@@ -7,16 +7,16 @@ from audit.reports.anomalies import Alert
 from node.config import Config
 from node.credentials.record_signer import RecordSigner
 from node.credentials.tokens import Tokens
-from node.exchange.auto_approval import Approver
-from node.exchange.bulk import Bulk
-from node.exchange.bulk_journal import Journal
+from node.exchange.auto_approval import AutoApprover
+from node.exchange.bulk import BulkImporter
+from node.exchange.bulk_journal import BulkJournal
 from node.exchange.consumer import Consumer
 from node.exchange.idempotency import IdempotentExchanges
 from node.exchange.provider import Provider
 from node.exchange.vault import Vault
 from node.privacy.access_log import AccessLogService
-from node.privacy.inquiries import Inquiries
-from node.privacy.portal_grants import Portals
+from node.privacy.inquiries import InquiryService
+from node.privacy.portal_grants import PortalGrantManager
 from node.privacy.usage_index import UsageIndexer
 from node.runtime.node import Node
 from node.sources.base import Sources
@@ -26,54 +26,55 @@ from node.tasks.witness_client import WitnessClient
 
 
 @dataclass(slots=True, kw_only=True)
-class SharedServices:
+class SharedComponents:
     """The components that all departments on one node share.
 
     Attributes:
-        tallies: Usage statistics, or None if the console is disabled.
-        reloading: Held while the node reloads its configuration.
+        usage_stats: None if the console is disabled.
+        reload_lock: Held while the node reloads its configuration.
         alerts: Cache of the anomalies found in the usage statistics.
     """
 
     node: Node
     health: Health
-    witnessed: WitnessClient
-    tallies: UsageStats | None
-    reloading: asyncio.Lock = field(default_factory=asyncio.Lock)
+    witness_client: WitnessClient
+    usage_stats: UsageStats | None
+    reload_lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     alerts: ThrottledCache[list[Alert]] = field(default_factory=ThrottledCache)
 
 
 @dataclass(slots=True, kw_only=True)
 class Department:
-    """The components that serve one department, assembled in `node.server`.
+    """The components that serve one department, assembled in `node.server.wiring`.
 
     Attributes:
         shared: The components of the whole node.
-        folder: A hosted department's configuration as last loaded. None for the department that
-            runs the node.
-        guests: The hosted departments. Empty for a department that is itself hosted.
-        signed_in: Console sign-ins as (pseudonym, role), until they are logged on the ledger.
+        hosted_config: A hosted department's configuration as last loaded. None for the department
+            that runs the node.
+        hosted_departments: Empty for a department that is itself hosted.
+        pending_sign_ins: Console sign-ins as (pseudonym, role) that are not yet logged on the
+            ledger.
     """
 
-    shared: SharedServices
-    folder: Config | None
-    author: RecordSigner
+    shared: SharedComponents
+    hosted_config: Config | None
+    signer: RecordSigner
     tokens: Tokens
     sources: Sources
     vault: Vault
     provider: Provider
     consumer: Consumer
-    retries: IdempotentExchanges
-    journal: Journal
-    bulk_receipts: Bulk
-    bulk_acknowledgements: Bulk
-    approver: Approver
-    indexing: UsageIndexer
+    idempotent_exchanges: IdempotentExchanges
+    bulk_journal: BulkJournal
+    bulk_receipts: BulkImporter
+    bulk_acknowledgements: BulkImporter
+    approver: AutoApprover
+    usage_indexer: UsageIndexer
     access_log: AccessLogService
-    portals: Portals
-    asking: Inquiries
-    guests: tuple["Department", ...] = ()
-    signed_in: set[tuple[str, str]] = field(default_factory=set)
+    portals: PortalGrantManager
+    inquiries: InquiryService
+    hosted_departments: tuple["Department", ...] = ()
+    pending_sign_ins: set[tuple[str, str]] = field(default_factory=set)
 
     @property
     def node(self) -> Node:
@@ -86,43 +87,43 @@ class Department:
         return self.shared.health
 
     @property
-    def witnessed(self) -> WitnessClient:
+    def witness_client(self) -> WitnessClient:
         """The node's client for external witnesses."""
-        return self.shared.witnessed
+        return self.shared.witness_client
 
     @property
-    def tallies(self) -> UsageStats | None:
+    def usage_stats(self) -> UsageStats | None:
         """The node's usage statistics, or None if the console is disabled."""
-        return self.shared.tallies
+        return self.shared.usage_stats
 
     @property
     def departments(self) -> tuple["Department", ...]:
-        """The parts for each department that the node serves, its own first."""
-        return (self, *self.guests)
+        """This department, followed by those that it hosts."""
+        return (self, *self.hosted_departments)
 
     @property
     def config(self) -> Config:
-        """The configuration of the department's folder as it is in use."""
-        return self.folder or self.node.config
+        """The department's current configuration."""
+        return self.hosted_config or self.node.config
 
     @property
-    def is_guest(self) -> bool:
+    def is_hosted(self) -> bool:
         """True if another department runs the node."""
-        return self.folder is not None
+        return self.hosted_config is not None
 
     @property
     def in_flight(self) -> int:
-        """The number of exchanges under way for this department, and for those that it hosts."""
-        return sum(each.provider.in_flight + each.consumer.in_flight for each in self.departments)
+        """The number of exchanges in progress for this department and those that it hosts."""
+        return sum(
+            department.provider.in_flight + department.consumer.in_flight
+            for department in self.departments
+        )
 
-    def unique(self, name: str) -> str:
-        """Return the name of a token or source, with its department if that is a guest.
+    def qualified_name(self, name: str) -> str:
+        """Qualify a token or source name with a hosted department's name, to keep it unique."""
+        return f"{self.signer.department}/{name}" if self.is_hosted else name
 
-        So two departments' things of one name stay apart.
-        """
-        return f"{self.author.department}/{name}" if self.is_guest else name
-
-    async def reloaded_sources(self) -> Sources:
-        """Return the sources once a reload under way has ended: a steward has just edited them."""
-        async with self.shared.reloading:
+    async def sources_after_reload(self) -> Sources:
+        """Wait for any reload in progress and return the sources, including the latest edits."""
+        async with self.shared.reload_lock:
             return self.sources

@@ -14,10 +14,10 @@ import structlog
 from msgspec import Meta
 
 from contracts import consortium
-from contracts.consortium import RULES_KNOWN, next_rules, supported_rules
+from contracts.consortium import RULES_SUPPORTED, get_next_rules, get_supported_rules
 from ledger.checkpoints import signatures_needed
 from ledger.types import NodeId
-from node.errors import LocalizedText, joined
+from node.errors import LocalizedText, join_localized
 from node.peers import DialFailure
 from node.peers.dialer import OTHER_KEY
 from node.replica.alarms import ALARMS
@@ -46,8 +46,8 @@ LOOK_S = 10.0
 """Seconds between two rounds of the checks that read files."""
 
 _ELSEWHERE = frozenset(
-    {"peer-unreachable", "clock-apart", "clock-wrong", "ledger-ahead", "source-unfit"}
-    | {"mail-unsent"}
+    {"peer-unreachable", "clock-skew", "clock-wrong", "ledger-ahead", "source-incompatible"}
+    | {"email-failed"}
     | {standing.value for standing in ReplicaStatus}
 )
 """Alarms that other checks report."""
@@ -161,8 +161,8 @@ class Health:
         is_member = node.identity.node_id in node.replica.members
         connected = frozenset() if node.network is None else node.network.connected
         found = []
-        for peer in consortium.nodes(node.executed_view()):
-            known = consortium.node(node.executed_view(), peer)
+        for peer in consortium.get_active_nodes(node.executed_view()):
+            known = consortium.get_node(node.executed_view(), peer)
             if peer == node.identity.node_id or known is None:
                 continue
             if is_member or known.department != node.config.node.department:
@@ -190,11 +190,11 @@ class Health:
         text = LocalizedText(
             "%(version)s, which knows rules %(number)s",
             version=VERSION,
-            number=RULES_KNOWN,
+            number=RULES_SUPPORTED,
         )
         remedy = LocalizedText("Install a newer version of Concordat, and start the node again.")
-        decided = next_rules(view)
-        if decided is not None and decided.number > RULES_KNOWN:
+        decided = get_next_rules(view)
+        if decided is not None and decided.number > RULES_SUPPORTED:
             text = LocalizedText(
                 "%(known)s; rules %(number)s are decided, and this node stops once they begin",
                 known=text,
@@ -208,15 +208,15 @@ class Health:
                 installed=self._installed,
             )
             return HealthCheck("version", "warning", text, "`systemctl restart concordat`")
-        if why := node.replica.unusable_blocks:
+        if why := node.replica.block_sync_error:
             text = LocalizedText(
                 "%(known)s; this node is behind, and cannot use the blocks that it gets: %(why)s",
                 known=text,
                 why=why,
             )
             return HealthCheck("version", "warning", text, remedy)
-        newest = max((supported_rules(view, each) for each in node.replica.members), default=0)
-        if newest > RULES_KNOWN:
+        newest = max((get_supported_rules(view, each) for each in node.replica.members), default=0)
+        if newest > RULES_SUPPORTED:
             text = LocalizedText(
                 "%(known)s; other nodes know %(number)s", known=text, number=newest
             )
@@ -248,18 +248,20 @@ class Health:
 
     def _sources(self) -> HealthCheck:
         """Report the sources as `node.server.source_monitor` has found them last."""
-        unfit = self._node.alarms.of("source-unfit")
+        unfit = self._node.alarms.of("source-incompatible")
         if unfit:
-            return HealthCheck("sources", "failed", " ".join(unfit), ALARMS["source-unfit"].remedy)
+            return HealthCheck(
+                "sources", "failed", " ".join(unfit), ALARMS["source-incompatible"].remedy
+            )
         text = LocalizedText("%(count)s in order", count=len(self._node.config.sources))
         return HealthCheck("sources", "ok", text)
 
     def _mail(self) -> list[HealthCheck]:
         """Report whether the mail server took the last mails. `doctor` tries it itself."""
-        unsent = self._node.alarms.of("mail-unsent")
+        unsent = self._node.alarms.of("email-failed")
         if unsent:
             text = " ".join(unsent)
-            return [HealthCheck("mail", "warning", text, ALARMS["mail-unsent"].remedy)]
+            return [HealthCheck("mail", "warning", text, ALARMS["email-failed"].remedy)]
         server = self._node.config.mail.server
         text = LocalizedText("%(server)s takes mails", server=server)
         return [HealthCheck("mail", "ok", text)] if server else []
@@ -287,7 +289,7 @@ class Health:
             NotReadyReason(
                 LocalizedText("voters have to answer what this node has promised"), _WAIT
             )
-            if node.standing is ReplicaStatus.ASKING
+            if node.standing is ReplicaStatus.CHECKING
             else NotReadyReason(LocalizedText("an election is under way"), _WAIT)
         )
 
@@ -336,15 +338,19 @@ class Health:
         if node.network is not None:
             reached |= node.network.connected
         for voters in node.tip().voters.sets():
-            lying_voters = node.genesis.genesis.lying_voters
-            needed = signatures_needed(len(voters), lying_voters=lying_voters)
+            byzantine_voters = node.genesis.genesis.byzantine_voters
+            needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)
             away = [voter for voter in voters if voter not in reached]
-            if len(voters) - len(away) < needed != signatures_needed(len(voters), lying_voters=0):
+            if (
+                len(voters) - len(away)
+                < needed
+                != signatures_needed(len(voters), byzantine_voters=0)
+            ):
                 text = LocalizedText(
                     "%(needed)s of %(all)s voters have to sign; not reached: %(names)s",
                     needed=needed,
                     all=len(voters),
-                    names=joined([self.named(voter) for voter in away]),
+                    names=join_localized([self.named(voter) for voter in away]),
                 )
                 remedy = LocalizedText("Do they run? Their departments' operators see their logs.")
                 return NotReadyReason(text, remedy)
@@ -352,7 +358,7 @@ class Health:
 
     def named(self, node_id: NodeId) -> str:
         """Name a member's node by its department and address."""
-        known = consortium.node(self._node.executed_view(), node_id)
+        known = consortium.get_node(self._node.executed_view(), node_id)
         assert known is not None, "a member's node is in the state"
         address = self._node.config.peers.get(node_id.hex(), known.description.rpc_address)
         return LocalizedText("%(who)s at %(address)s", who=known.department, address=address)
@@ -379,8 +385,10 @@ def _way_back(standing: ReplicaStatus) -> str:
     """Return the way back into service. A retired node's folder has nothing to renew."""
     if standing is ReplicaStatus.OUTDATED:
         return LocalizedText("Install a newer version of Concordat, and start the node again.")
-    if standing is ReplicaStatus.CONTINUED:
-        return LocalizedText("Stop the node, and run `concordat-node continue continuation.json`.")
+    if standing is ReplicaStatus.SUPERSEDED:
+        return LocalizedText(
+            "Stop the node, and run `concordat-node recover-ledger successor.json`."
+        )
     if standing is ReplicaStatus.RETIRED:
         return LocalizedText(
             "Enrol a new one with `concordat-node init` and `--join` in a new folder."

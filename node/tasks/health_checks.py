@@ -30,8 +30,8 @@ from node.config import Config
 from node.credentials.identity import load_genesis, load_identity, read_spent
 from node.credentials.tls_certificate import make_context, tls_files
 from node.credentials.tokens import Token, Tokens
-from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, joined
-from node.exchange.vault import check_vault_there
+from node.errors import ConfigInvalid, IdentityInvalid, LocalizedText, join_localized
+from node.exchange.vault import check_vault_exists
 from node.peers import DialFailure
 from node.replica.alarms import ALARMS
 from node.replica.errors import NodeError
@@ -99,7 +99,7 @@ def reported(name: str, checks: list[HealthCheck]) -> Iterator[None]:
 
 def listed(names: Sequence[str]) -> str:
     """Join names, and count those beyond NAMES_MAX."""
-    text, more = joined(names[:NAMES_MAX]), len(names) - NAMES_MAX
+    text, more = join_localized(names[:NAMES_MAX]), len(names) - NAMES_MAX
     return LocalizedText("%(names)s and %(more)s more", names=text, more=more) if more > 0 else text
 
 
@@ -130,7 +130,7 @@ def _keys(config: Config, _: int) -> HealthCheck:
             LocalizedText(
                 "this node's key is spent (%(why)s): %(detail)s", why=standing, detail=detail
             ),
-            ALARMS[standing].remedy if standing in ALARMS else ALARMS["behind"].remedy,
+            ALARMS[standing].remedy if standing in ALARMS else ALARMS["rolled-back"].remedy,
         )
     node_id = load_identity(keys).node_id
     department = config.node.department
@@ -422,7 +422,7 @@ def check_folders(config: Config) -> None:
     A running node does not notice that they were removed, and writes on. Raises StoreMissing.
     """
     keys = config.path(config.node.keys)
-    check_vault_there(config.path(config.node.spool) / "vault", keys=keys)
+    check_vault_exists(config.path(config.node.spool) / "vault", keys=keys)
     check_store_there(config.path(config.node.data), keys=keys)
 
 
@@ -453,7 +453,7 @@ def _disk(config: Config, now_ms: int) -> HealthCheck:
             )
         texts.append(text)
     state = worst(states)
-    return HealthCheck("disk", state, joined(texts), "" if state == "ok" else _ROOM)
+    return HealthCheck("disk", state, join_localized(texts), "" if state == "ok" else _ROOM)
 
 
 def _size(size_bytes: int) -> str:

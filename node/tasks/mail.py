@@ -11,7 +11,7 @@ from threading import Thread
 
 import structlog
 
-from node.config import Config, check_address, mail_addresses
+from node.config import Config, parse_address, split_email_addresses
 from node.errors import Unavailable
 from node.system.files import read_secret
 
@@ -66,14 +66,14 @@ def _deliver(config: Config, mail: EmailMessage) -> None:
 
 
 def try_server(config: Config) -> None:
-    """Ask the mail server whether it takes mails to every address, and send none.
+    """Ask the mail server whether it accepts email for all recipients, and send none.
 
     Blocks. Raises ConfigInvalid, Unavailable.
     """
     mail = config.mail
     with _connected(config) as server:
         answers = [(mail.sender, server.mail(mail.sender))]
-        for address in mail_addresses(f"{mail.stewards},{mail.delegates}"):
+        for address in split_email_addresses(f"{mail.stewards},{mail.delegates}"):
             answers.append((address, server.rcpt(address)))
         server.rset()
     for address, (code, said) in answers:
@@ -87,7 +87,7 @@ def try_server(config: Config) -> None:
 def _connected(config: Config) -> Iterator[smtplib.SMTP]:
     """Connect to the mail server, and sign in there. Raises ConfigInvalid, Unavailable."""
     mail = config.mail
-    host, port = check_address("mail.server", mail.server)
+    host, port = parse_address("mail.server", mail.server)
     password = mail.user and read_secret("mail.password_file", config.base / mail.password_file)
     context = ssl.create_default_context()
     try:

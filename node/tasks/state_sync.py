@@ -1,7 +1,7 @@
 """States over RPC: a member serves the state of a certified block, and a new node starts with it.
 
-`node.replica.state_sync` checks each row. If no member gives a state, the new node executes every
-block from genesis instead.
+`node.replica.state_sync` checks each row. If no member gives a state, the new node executes
+every block from genesis instead.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from ledger.blocks import parse_block_header
 from ledger.codec import encode
 from ledger.errors import LedgerError, Malformed
 from ledger.signatures import verify
-from ledger.store_keys import after
+from ledger.store_keys import prefix_end
 from node.config import Config
 from node.credentials.identity import load_genesis, load_identity
 from node.peers import PeerLimits, PeerUnavailable, RpcError
@@ -32,13 +32,13 @@ from node.peers.rpc import OneQuestion, RpcHandler
 from node.replica.state_sync import (
     OFFER,
     ROWS,
-    ROWS_WANTED,
+    ROWS_REQUEST,
     Row,
     RowsRequest,
-    StateSource,
+    SnapshotSource,
     StateSync,
-    check_offer,
-    clear,
+    clear_ledger,
+    verify_offer,
 )
 from node.replica.write_buffer import WriteBuffer
 from node.runtime.node import Node
@@ -49,7 +49,8 @@ from node.system.threads import in_thread
 from node.tasks.block_sync import addresses_outside
 
 OFFERED, ROWS_OF = "state", "state-rows"
-"""The methods: the first takes nothing and returns an `Offer`, the second takes `RowsRequest`."""
+"""The methods: the first takes nothing and returns an `StateOffer`, the second takes `RowsRequest`.
+"""
 
 NOBODY = ""
 """Instead of a member's address: remove the copied state, and execute every block."""
@@ -86,7 +87,7 @@ class _Served:
     """A state that members get now. used_s: when it was asked for last. opened_s: since when."""
 
     snapshot: Snapshot
-    source: StateSource
+    source: SnapshotSource
     offer: bytes
     opened_s: float
     used_s: float
@@ -133,7 +134,7 @@ class SnapshotServer:
 
     async def _offer(self, sender: bytes, _: bytes) -> AsyncGenerator[bytes, None]:
         async with OneQuestion(self._senders, sender), self._turn:
-            lacks_blocks = self._node.replica.blocks_missing or self._node.genesis.before
+            lacks_blocks = self._node.replica.blocks_missing or self._node.genesis.predecessor
             if lacks_blocks or self._has_ended or self._node.tip().tree_size < LEAVES_MIN:
                 raise RpcError("busy", "this node has none to give, or you need none")
             if self._served is None:
@@ -144,7 +145,7 @@ class SnapshotServer:
 
     async def _rows(self, sender: bytes, body: bytes) -> AsyncGenerator[bytes, None]:
         try:
-            wanted = ROWS_WANTED.decode(body)
+            wanted = ROWS_REQUEST.decode(body)
         except Malformed as error:
             raise RpcError("malformed-request", str(error)) from None
         async with OneQuestion(self._senders, sender), self._turn:
@@ -165,7 +166,7 @@ class SnapshotServer:
         node = self._node
         snapshot = node.store.snapshot()
         try:
-            source = await in_thread(StateSource, snapshot)
+            source = await in_thread(SnapshotSource, snapshot)
             async with asyncio.timeout(CERTIFIED_S):
                 heights = node.events.heights(source.tip.height - 1, certified=True)
                 async for _ in heights:
@@ -203,7 +204,7 @@ async def find_giver(node: Node, *, tried: bool) -> str:
     """
     while True:
         await asyncio.sleep(KEPT_S if tried else LOOK_S)
-        if tried or node.genesis.before or not _lacks_most(node, node.replica.blocks_behind):
+        if tried or node.genesis.predecessor or not _lacks_most(node, node.replica.blocks_behind):
             continue
         address = await find_offer(node)
         if address is not None:
@@ -225,14 +226,14 @@ async def find_offer(node: Node) -> str | None:
     assert node.network is not None, "the node has been started"
     connected = sorted(node.network.connected)
     for peer in random.sample(connected, len(connected)):
-        known = consortium.node(node.view(), peer)
+        known = consortium.get_node(node.view(), peer)
         if known is None:
             continue
         address = node.config.peers.get(peer.hex(), known.description.rpc_address)
         try:
             data = await node.network.ask_stranger(address, OFFERED, b"", timeout_s=TIMEOUT_S)
             offer = OFFER.decode(data)
-            tip, _, _ = await in_thread(check_offer, node.genesis, offer, verify)
+            tip, _, _ = await in_thread(verify_offer, node.genesis, offer, verify)
         except LedgerError as error:
             log.warning("a member offers a wrong state", address=address, why=str(error))
         except (PeerUnavailable, RpcError) as error:
@@ -266,7 +267,7 @@ async def open_store(config: Config, giver: str | None) -> LevelStore:
     keys = config.path(config.node.keys)
     store = open_node_store(config.path(config.node.data), keys=keys)
     try:
-        if giver is not None or store.get(store_keys.JOINING_MARK) is not None:
+        if giver is not None or store.get(store_keys.STATE_SYNC_MARK) is not None:
             await _Newcomer(config, store).join(giver)
         return store
     except BaseException:
@@ -298,7 +299,7 @@ class _Newcomer:
                 log.info("no state from a member", address=address, why=str(error))
             else:
                 return
-        if giver == NOBODY or self._store.get(store_keys.JOINING_MARK) is not None:
+        if giver == NOBODY or self._store.get(store_keys.STATE_SYNC_MARK) is not None:
             buffer = WriteBuffer(self._store, last_batch_number=self._store.batch_number)
             await in_thread(self._clear, buffer, False)
 
@@ -341,24 +342,26 @@ class _Newcomer:
 
     def _last_entry(self) -> int:
         """Return the index of the last stored Raft entry, or 0. A state replaces all of them."""
-        entries = self._store.scan(store_keys.ENTRY, after(store_keys.ENTRY), reverse=True)
+        entries = self._store.scan(store_keys.ENTRY, prefix_end(store_keys.ENTRY), reverse=True)
         return next((store_keys.read_number(key[1:]) for key, _ in entries), 0)
 
     def _take(self, joining: StateSync, buffer: WriteBuffer, rows: tuple[Row, ...]) -> None:
-        more = joining.take(rows)
-        if not more or buffer.gathered_bytes >= GATHERED_BYTES:
+        more = joining.add_rows(rows)
+        if not more or buffer.pending_bytes >= GATHERED_BYTES:
             self._write(buffer)
 
     def _clear(self, buffer: WriteBuffer, joins: bool) -> None:
         """Remove what the store has of the ledger. joins: a state follows."""
-        while clear(self._store, buffer, ledger_id=self._genesis.ledger_id, joins=joins):
+        while clear_ledger(
+            self._store, buffer, ledger_id=self._genesis.ledger_id, for_state_sync=joins
+        ):
             self._write(buffer)
         self._write(buffer)
 
     def _write(self, buffer: WriteBuffer) -> None:
-        batch = buffer.take(term=0, vote=None, signed_height=0)
+        batch = buffer.take_batch(term=0, vote=None, signed_height=0)
         self._store.write(batch)
-        buffer.landed(batch.number)
+        buffer.on_persisted(batch.number)
 
     async def _ask(self, address: str, method: str, body: bytes) -> bytes:
         ledger_id, node_id = self._genesis.ledger_id, self._identity.node_id

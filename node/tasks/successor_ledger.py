@@ -12,7 +12,7 @@ from functools import partial
 
 import structlog
 
-from contracts.successor_ledger import newest_approved
+from contracts.successor_ledger import latest_approved_successor
 from ledger.errors import LedgerError, Malformed
 from ledger.genesis import GENESIS_FILE_BYTES_MAX, GenesisFile, parse_genesis_file
 from node.peers import RpcError
@@ -23,7 +23,7 @@ from node.runtime.node import CONTINUATION, Node
 from node.system.files import write_whole
 from node.system.periodic import DONE, run_periodically
 
-FILE = "continuation.json"
+FILE = "successor.json"
 """The new genesis file's name, beside `node.toml`."""
 
 PAUSE_S = 2.0
@@ -60,7 +60,7 @@ async def watch_continuation(node: Node) -> None:
 
 
 async def _poll(node: Node) -> float | None:
-    if node.standing.is_final and (node.standing is not ReplicaStatus.CONTINUED or _is_kept(node)):
+    if node.standing.is_final and (node.standing is not ReplicaStatus.SUPERSEDED or _is_kept(node)):
         return DONE
     for peer in sorted(node.continued_by):
         try:
@@ -103,7 +103,7 @@ def _approved(node: Node, data: bytes) -> GenesisFile:
     checked, and not on the event loop.
     """
     genesis = parse_genesis_file(data)
-    approved = newest_approved(genesis, node.ledger_id, node.executed_view())
+    approved = latest_approved_successor(genesis, node.ledger_id, node.executed_view())
     if approved is None:
         raise Malformed("genesis file", "too few of the departments that this node knows signed it")
     approved.check()

@@ -55,20 +55,20 @@ from audit.reports.usage_stats import (
     Use,
     day_of,
 )
-from audit.verify.segment_reader import with_attached
-from contracts.calendars import DAY_MS, MINUTE_MS, working_days
-from contracts.grants import Grant, grant
-from contracts.state import acts_list
+from audit.verify.segment_reader import with_attachment
+from contracts.calendars import DAY_MS, MINUTE_MS, get_working_days
+from contracts.grants import Grant, get_grant
+from contracts.state import grant_events_list
 from ledger.blocks import BlockHeader, parse_block_header, reread_leaf
-from ledger.quotas import shared
+from ledger.quotas import select_fairly
 from ledger.records import Record, parse_leaf, record_of_leaf
 from ledger.store_keys import (
     attached_key,
     find_header,
     find_record,
+    hash_key,
     leaf_key,
     list_item_key,
-    place_of,
     read_leaf,
     read_number,
 )
@@ -366,7 +366,10 @@ class TallyReader:
             wanted = {"first": first, "last": last, "own": own, "closed": json.dumps(closed)}
             found_lines = db.execute(_MAY_STAND_OUT, wanted)
             lines = json.dumps(
-                [line for line, _ in shared(found_lines, WATCHED_MAX, owner_of=itemgetter(1))]
+                [
+                    line
+                    for line, _ in select_fairly(found_lines, WATCHED_MAX, owner_of=itemgetter(1))
+                ]
             )
             hours: dict[int, dict[int, Usage]] = {}
             for line, at, *counts in db.execute(_DAY, (first, last, lines)):
@@ -473,7 +476,7 @@ class UsageStats(TallyReader):
         node = self._node
         try:
             if self._file is None:
-                offset_ms = working_days(node.view()).offset_ms
+                offset_ms = get_working_days(node.view()).offset_ms
                 self._file = TallyFile(self._path, node.ledger_id, offset_ms)
             return self._file.count(node.store, node.events.certified_height)
         except sqlite3.DatabaseError as error:
@@ -671,7 +674,7 @@ def _most_first(use: Use) -> tuple[int, int, GrantNames]:
 
 def _row_of(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None:
     """Return a grant's row, or None if there is no such grant."""
-    known = grant(view, grant_id)
+    known = get_grant(view, grant_id)
     if known is None:
         return None
     asked = known.request
@@ -685,8 +688,8 @@ def _row_of(view: StateView, grant_id: bytes) -> tuple[str | int, ...] | None:
 
 def _fields_then(view: StateView, known: Grant, version: int) -> tuple[str, ...]:
     """Return the fields of an earlier version of a grant, from the records about it."""
-    earlier, place = Grants(), place_of(acts_list(known.grant_id))
-    for number in range(known.acts.count):
+    earlier, place = Grants(), hash_key(grant_events_list(known.grant_id))
+    for number in range(known.events.count):
         item = view.reader.get(list_item_key(place, number=number))
         where = None if item is None else find_record(view.reader.get, item[:32])
         if where is not None:
@@ -709,7 +712,7 @@ def _lookups(
 
     def line_of(grant_id: bytes) -> GrantNames | None:
         line = known.get(grant_id)
-        if line is None and (found := grant(view, grant_id)) is not None:
+        if line is None and (found := get_grant(view, grant_id)) is not None:
             asked = found.request
             dataset = f"{asked.provider}/{asked.dataset}"
             line = GrantNames(grant_id.hex(), found.consumer, asked.provider, dataset)
@@ -724,7 +727,7 @@ def _lookups(
     def fields_of(grant_id: bytes, version: int) -> tuple[str, ...]:
         fields = known_fields.get((grant_id, version))
         if fields is None:
-            found = grant(view, grant_id)
+            found = get_grant(view, grant_id)
             assert found is not None, "contracts take no receipt without a grant"
             is_newest = found.version == version
             fields = found.request.fields if is_newest else _fields_then(view, found, version)
@@ -756,7 +759,7 @@ def _counted(
             if any(kind in data for kind in _COUNTED):  # most others need no further look
                 attached = reader.get(attached_key(LeafIndex(index)))
                 record = record_of_leaf(leaf, data)
-                records.append(record if attached is None else with_attached(record, attached))
+                records.append(record if attached is None else with_attachment(record, attached))
             continue
         for record in records:
             tallier.record(leaf, record)

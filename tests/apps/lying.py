@@ -87,7 +87,7 @@ class Lie:
     def state(self, key: bytes) -> files.StatePart:
         """What the state has at `key`, or that it has nothing."""
         proof = self._tree.prove(key)
-        other = proof.other and files.OtherKey(proof.other.place, proof.other.value_hash)
+        other = proof.other and files.OtherKey(proof.other.key_hash, proof.other.value_hash)
         return files.StatePart(self._state.get(key), b"".join(proof.siblings), other)
 
     def proof(self, statement: files.Statement) -> bytes:

@@ -123,7 +123,7 @@ def compare_simulated(verify_js: Path, count: int, step: int) -> None:
     """The same of records in simulated ledgers whose voters have changed, and of voter chains."""
     chance = random.Random(step)
     for genesis, prover, disk in simulated(count):
-        trusted, voters = genesis.to_json(), prover.voters()
+        trusted, voters = genesis.to_json(), prover.voter_chain()
         proofs = [each for each in proofs_of(genesis, prover, disk) if b'"kind": "record"' in each]
         files: list[tuple[bytes, bytes, bytes | None]] = []
         for proof in proofs[:: step // 5 + 1]:
@@ -143,5 +143,5 @@ def test_both_agree_after_the_voters_of_many_ledgers_have_changed(verify_js: Pat
 
 
 def test_neither_client_nor_browser_reads_an_accusation(verify_js: Path) -> None:
-    proof, genesis = ((GOLDEN / f"{name}.json").read_bytes() for name in ("left-out", "genesis"))
+    proof, genesis = ((GOLDEN / f"{name}.json").read_bytes() for name in ("omission", "genesis"))
     assert compare(verify_js, [(proof, genesis, None)]) == 0

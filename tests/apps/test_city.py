@@ -23,7 +23,7 @@ APP = Path(__file__).resolve().parents[2] / "examples" / "city"
 
 EXCHANGES = """
     SELECT consumer, dataset, sum(exchanges)::INTEGER AS exchanges
-    FROM grants WHERE dataset NOT LIKE '%/uses-of-data' GROUP BY ALL
+    FROM grants WHERE dataset NOT LIKE '%/access-log' GROUP BY ALL
 """
 
 EPIDEMIC = """
@@ -61,9 +61,9 @@ def uses(town: Town) -> list[dict[str, Any]]:
     """The counts of the console's pages about the city, once the node has counted everything."""
     auditor = town["health"].client("auditor")
     while True:
-        counted = auditor.get("/v1/tallies/uses")
+        counted = auditor.get("/v1/usage/summary")
         if counted["height"] == auditor.get("/v1/status")["certified_height"]:
-            found: list[dict[str, Any]] = counted["uses"]
+            found: list[dict[str, Any]] = counted["grants"]
             return found
         time.sleep(0.1)
 
@@ -85,7 +85,7 @@ def test_the_auditor_counts_a_day_again_from_the_ledger_alone(folder: Path) -> N
         town.open(residents, print)
         day = Day(town.app, DESK, residents, town.steward)
         asyncio.run(day.live(60, print))
-        shown = sum(use["tally"]["exchanges"] for use in uses(town))
+        shown = sum(use["counts"]["exchanges"] for use in uses(town))
         look_at_own_data(town)
     finally:
         town.close()

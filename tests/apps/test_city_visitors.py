@@ -87,7 +87,7 @@ class TestRunningCity:
 
     def test_unusual_input_causes_no_server_error(self, town: Town) -> None:
         identity = {
-            "redirect_uri": f"{town[PORTAL].url}/my-data/sign-in/return",
+            "redirect_uri": f"{town[PORTAL].url}/my-data/sign-in/callback",
             **dict.fromkeys(("state", "nonce", "code_challenge"), "4111111111111111"),
         }
         for card in (VISITOR, DESK, "SYN-999999"):

@@ -154,7 +154,7 @@ def test_events_wait_for_a_node_behind_a_proxy(
 
 def test_an_address_with_v1_is_the_nodes_too(node: Developing) -> None:
     with Client(f"{node.url}/v1/", node.token) as client:
-        assert client.grant(node.grant_id)["lets_through"]
+        assert client.grant(node.grant_id)["allows_exchange"]
 
 
 def test_an_address_without_a_scheme_is_refused_at_once() -> None:
@@ -178,7 +178,7 @@ def test_what_is_no_token_is_refused_at_once_and_never_repeated(given: tuple[str
 
 def test_a_token_is_taken_as_its_file_has_it(node: Developing) -> None:
     with Client(node.url, f" {node.token}\r\n") as client:
-        assert client.grant(node.grant_id)["lets_through"]
+        assert client.grant(node.grant_id)["allows_exchange"]
         with pytest.raises(ConcordatError, match="Correct the key"):
             client.decide(node.grant_id, "accept", key="a\nb")
 
@@ -188,7 +188,7 @@ def test_grants_and_catalogue_are_read_without_a_leader(
 ) -> None:
     monkeypatch.setattr(synchronous, "_pause_s", lambda _: 0)
     with client_of(node, line=Leaderless()) as client:
-        assert client.grant(node.grant_id)["lets_through"]
+        assert client.grant(node.grant_id)["allows_exchange"]
         assert "residents" in {each["name"] for each in client.datasets("registry")}
 
 

@@ -35,7 +35,7 @@ def test_a_retry_finds_what_its_first_try_wrote(node: Developing) -> None:
     grant_id = desk("grant", "request", *COMPANIES)
     office("grant", "approve", grant_id)
     desk("grant", "amend", grant_id, *COMPANIES, "--days", "9")
-    with pytest.raises(DemoFailed, match="stands for another request"):
+    with pytest.raises(DemoFailed, match="was used for another request"):
         office("grant", "approve", grant_id)  # this key approved the first version
     office("grant", "approve", grant_id[:16])  # the second version: then nothing waits any more
     flood = ("--situation", "a flood")  # without a limit, it keeps that of emergencies
@@ -56,7 +56,7 @@ def test_a_request_for_a_later_time_is_no_first_try_of_one_for_now(node: Develop
     later = GrantRequest(**wanted, valid_from_ms=2**42)
     with Client(node.url, node.token) as client:
         client.request_grant(later, key="later")
-        with pytest.raises(Problem, match="stands for another request"):
+        with pytest.raises(Problem, match="was used for another request"):
             client.request_grant(wanted, key="later")
 
 

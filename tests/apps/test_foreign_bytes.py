@@ -15,7 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from audit.proofs.check import check_proof as audit_proof
-from audit.proofs.format import ProofRefused as AuditRefuses
+from audit.proofs.format import InvalidProof as AuditRefuses
 from ledger.genesis import parse_genesis_file
 from ledger.signatures import verify
 

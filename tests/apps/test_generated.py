@@ -32,7 +32,7 @@ EXCLUDED = (
     "--exclude-path=/v1/events",  # it never ends
     "--exclude-path=/v1/records/batch",  # GET asks for a record of that name: 422, not 405
     # Contracts refuse what is well-formed, too. Allow names all methods of an address, which may
-    # fit two routes: GET /v1/policies/0/try asks for the policy of a dataset named try.
+    # fit two routes: GET /v1/policies/0/simulate asks for the policy of a dataset so named.
     "--exclude-checks=positive_data_acceptance,allow_header_conformance",
 )
 

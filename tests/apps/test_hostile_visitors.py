@@ -16,7 +16,7 @@ OWN_SITE = {"Sec-Fetch-Site": "same-origin"}
 def signed_in(node: Developing) -> Iterator[httpx2.Client]:
     """Sign a steward in."""
     with httpx2.Client(base_url=node.url, headers=OWN_SITE) as client:
-        assert client.post("/console/waiting", data={"secret": STEWARD}).status_code == 303
+        assert client.post("/console/inbox", data={"secret": STEWARD}).status_code == 303
         yield client
 
 
@@ -37,7 +37,7 @@ def test_forms_of_other_sites_are_refused(node: Developing) -> None:
         {"Origin": "null"},
         {},
     ):
-        answer = httpx2.post(f"{node.url}/console/waiting", data=form, headers=headers)
+        answer = httpx2.post(f"{node.url}/console/inbox", data=form, headers=headers)
         assert answer.status_code == 422, headers
         assert "Set-Cookie" not in answer.headers
 
@@ -61,7 +61,7 @@ def test_a_form_that_cannot_be_read_is_refused(
     node: Developing, media_type: str, body: bytes
 ) -> None:
     headers = OWN_SITE | {"Content-Type": media_type}
-    answer = httpx2.post(f"{node.url}/console/waiting", content=body, headers=headers)
+    answer = httpx2.post(f"{node.url}/console/inbox", content=body, headers=headers)
     assert answer.status_code == 422, answer.text
 
 
@@ -81,7 +81,9 @@ def test_absurd_values_in_a_form_are_refused(
     node: Developing, path: str, typed: dict[str, str]
 ) -> None:
     with signed_in(node) as client:
-        found = re.search('name="csrf_token" value="([^"]+)"', client.get("/console/forms").text)
+        found = re.search(
+            'name="csrf_token" value="([^"]+)"', client.get("/console/form-check").text
+        )
         assert found
         form = {"csrf_token": found[1], "seen": "1", **typed}
         answer = client.post(path.format(grant=node.grant_id), data=form, follow_redirects=True)
@@ -91,11 +93,11 @@ def test_absurd_values_in_a_form_are_refused(
 def test_nobody_else_sees_the_answer_to_a_form(node: Developing) -> None:
     with signed_in(node) as client, signed_in(node) as other:
         csrf_token = re.search(
-            'name="csrf_token" value="([^"]+)"', client.get("/console/forms").text
+            'name="csrf_token" value="([^"]+)"', client.get("/console/form-check").text
         )
         assert csrf_token
         form = {"csrf_token": csrf_token[1], "fields": "a secret plan"}
-        answer = client.post("/console/forms", data=form, follow_redirects=True)
+        answer = client.post("/console/form-check", data=form, follow_redirects=True)
         assert "a secret plan" in answer.text
         assert "a secret plan" in client.get(answer.url).text
         assert "a secret plan" not in other.get(answer.url).text
@@ -104,4 +106,4 @@ def test_nobody_else_sees_the_answer_to_a_form(node: Developing) -> None:
 def test_a_form_without_the_csrf_token_of_its_session_does_nothing(node: Developing) -> None:
     with signed_in(node) as client:
         client.post("/console/sign-out", data={"csrf_token": "0" * 64})
-        assert client.get("/console/waiting").status_code == 200
+        assert client.get("/console/inbox").status_code == 200

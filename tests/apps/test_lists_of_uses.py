@@ -12,7 +12,7 @@ from support.access_logs import as_file, persons_list
 from support.reference_vrf import BASE, add, encoded, point_of, prove_with, secret_of
 from support.requirements import needs_tool
 
-from ledger.vrf import VrfKey, verified
+from ledger.vrf import VrfKey, verify_proof
 
 VECTORS = Path(__file__).resolve().parent.parent / "vectors" / "ledger.json"
 
@@ -65,7 +65,7 @@ def test_the_browser_takes_the_same_proofs_of_tags_as_the_nodes(project: Path) -
     texts = [dict(zip(names, (part.hex() for part in each), strict=True)) for each in asked]
     found = answers(project, texts)
     for each, output in zip(asked, found, strict=True):
-        expected = verified(*each)
+        expected = verify_proof(*each)
         assert output == (None if expected is None else expected.hex())
     assert sum(output is not None for output in found) == 20
 
@@ -85,7 +85,7 @@ def without(items: str, size: int) -> str:
     return b64encode(b64decode(items)[size:]).decode()
 
 
-INDEX = ("offices", 0, "index")
+INDEX = ("providers", 0, "index")
 
 
 @pytest.fixture(scope="module")
@@ -129,7 +129,7 @@ def test_a_list_of_the_newest_uses_alone_is_not_complete(
     project: Path, ada: tuple[dict[str, Any], str]
 ) -> None:
     found, genesis = ada
-    newest = as_file(found, (("uses",), lambda uses: uses[1:]), (("more",), True))
+    newest = as_file(found, (("entries",), lambda uses: uses[1:]), (("has_more",), True))
     [shown] = answers(project, [{"list": newest, "genesis": genesis}])
     assert shown["more"] and not shown["is_complete"]
 
@@ -138,11 +138,11 @@ def test_a_list_that_lacks_anything_does_not_hold(
     project: Path, ada: tuple[dict[str, Any], str]
 ) -> None:
     found, genesis = ada
-    people = found["offices"][0]["index"]["people"]
+    people = found["providers"][0]["index"]["people"]
     used = next(at for at, each in enumerate(people) if each["items"])
     unused = next(at for at, each in enumerate(people) if not each["items"])
     changes = {
-        "a use": (("uses",), lambda uses: uses[1:]),
+        "a use": (("entries",), lambda uses: uses[1:]),
         "a use in the index": ((*INDEX, "people", used, "items"), lambda it: without(it, 34)),
         "all uses under a grant": (
             (*INDEX, "people", used),
@@ -154,7 +154,7 @@ def test_a_list_that_lacks_anything_does_not_hold(
             (*INDEX, "people", used, "tag_proof"),
             people[unused]["tag_proof"],
         ),
-        "an invented use": (("uses",), lambda uses: [*uses, uses[0]]),
+        "an invented use": (("entries",), lambda uses: [*uses, uses[0]]),
         "the index of today": ((*INDEX, "until_ms"), 0),
         "the voters": (("proof",), lambda proof: proof.replace('"root": "', '"root": "A', 1)),
         "the format": (("format",), "concordat/uses/2"),
@@ -168,7 +168,7 @@ def test_an_office_without_an_answer_is_named(
     project: Path, ada: tuple[dict[str, Any], str]
 ) -> None:
     found, genesis = ada
-    silent = as_file(found, ((*INDEX,), None), (("uses",), []))
+    silent = as_file(found, ((*INDEX,), None), (("entries",), []))
     [shown] = answers(project, [{"list": silent, "genesis": genesis}])
     assert [each["is_whole"] for each in shown["offices"]] == [False]
 
@@ -181,8 +181,8 @@ def test_an_office_that_publishes_nothing_is_named(
     late = {"code": "index-late", "detail": "", "remedy": ""}
     never = {"department": "housing", "title": "Housing", "index": None, "missing": late}
     lists = (
-        as_file(found, (("offices", 0, "missing"), late)),
-        as_file(found, (("offices",), lambda offices: [*offices, never])),
+        as_file(found, (("providers", 0, "missing"), late)),
+        as_file(found, (("providers",), lambda offices: [*offices, never])),
     )
     asked = [{"list": each, "genesis": genesis} for each in lists]
     whole = [
@@ -194,6 +194,6 @@ def test_an_office_that_publishes_nothing_is_named(
 
 def test_a_list_about_nobody_does_not_hold(project: Path, ada: tuple[dict[str, Any], str]) -> None:
     found, genesis = ada
-    nobody = as_file(found, (("person", "identifiers"), []), (("uses",), []))
+    nobody = as_file(found, (("person", "identifiers"), []), (("entries",), []))
     [shown] = answers(project, [{"list": nobody, "genesis": genesis}])
     assert "refused" in shown

@@ -27,7 +27,13 @@ from contracts.grants import (
     parse_grant,
 )
 from contracts.limits import Counts, Hours, Limits, Rate
-from contracts.state import dataset_key, datasets_list, department_key, grant_key, held_list
+from contracts.state import (
+    consumer_grants_list,
+    dataset_key,
+    datasets_list,
+    department_key,
+    grant_key,
+)
 from ledger import store_keys
 from ledger.attachments import items_root
 from ledger.codec import encode
@@ -190,7 +196,7 @@ def test_both_agree_on_why_a_grant_lets_nothing_through() -> None:
     comparison, chance = Comparison(CITY.genesis), random.Random(5)
     keys = [department_key("housing"), department_key("health")]
     offered, held = dataset_key("health", "vaccinations"), grant_key(GRANTED)
-    listed = held_list("housing", "health", "vaccinations")
+    listed = consumer_grants_list("housing", "health", "vaccinations")
     head = encode(EMPTY_LIST.append([GRANTED]))
     described = parse_dataset(stored(offered))
     for _ in range(150):
@@ -202,7 +208,7 @@ def test_both_agree_on_why_a_grant_lets_nothing_through() -> None:
         }
         lie = Lie(CONSORTIUM, state=state)
         parts = [lie.state(key) for key in (*keys, offered, listed)]
-        grants = (files.HeldGrant(GRANTED.hex(), lie.state(held)),)
+        grants = (files.ListedGrant(GRANTED.hex(), lie.state(held)),)
         names = ("housing", "health", "vaccinations")
         comparison.judge(lie.proof(files.AbsenceStatement(*names, *parts, grants)))
     assert min(comparison.counts[each] for each in ("accepted", "refused")) > 9, comparison.counts

@@ -73,9 +73,9 @@ def test_an_exchange_is_checked_whichever_node_answers(cluster: Cluster, tmp_pat
         Client(registry.url, registry.tokens["steward"]) as provider,
     ):
         grant_id = app.request_grant(wanted).record_id
-        assert provider.grant(grant_id)["turn"]
+        assert provider.grant(grant_id)["next_action"]
         provider.decide(grant_id, "approve")
-        assert app.grant(grant_id)["lets_through"]
+        assert app.grant(grant_id)["allows_exchange"]
         one = {"where": {"number": "7".zfill(ROW_BYTES)}}
         for number in range(9):
             answer = app.exchange(grant_id, purpose=PURPOSE, case=f"A-{number}", query=one)

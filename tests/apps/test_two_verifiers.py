@@ -16,7 +16,7 @@ from concordat_client.trust import Trust
 from apps.elected import chain_of, elected, proofs_after
 from apps.simulated import proofs_of, simulated
 from apps.verdicts import Comparison, flipped, rewritten
-from audit.proofs.trust import Trust as AuditorsTrust
+from audit.proofs.trust import TrustRoot as AuditorsTrust
 from ledger.checkpoints import Certificate, parse_certificate
 from ledger.errors import LedgerError
 from ledger.genesis import GenesisFile, parse_genesis_file
@@ -126,7 +126,7 @@ def test_both_agree_on_who_has_to_sign_the_checkpoint_of_a_block_that_changes_th
                 certificate = Certificate.of(whole.checkpoint, signers)
                 verdicts = []
                 for check, refuses in (
-                    (partial(auditor.vouched, certificate), LedgerError),
+                    (partial(auditor.verify_certificate, certificate), LedgerError),
                     (
                         partial(read_checkpoint, certificate.to_note().to_bytes(), client),
                         ProofRefused,
@@ -145,7 +145,7 @@ def compare_simulated(count: int, *, step: int) -> None:
     """Both agree on proofs of so many ledgers, on their voter chains, and on changes of both."""
     chance = random.Random(count)
     for genesis, prover, disk in simulated(count):
-        comparison, voters = Comparison(genesis, prover.voters()), prover.voters()
+        comparison, voters = Comparison(genesis, prover.voter_chain()), prover.voter_chain()
         for proof in proofs_of(genesis, prover, disk):
             try_all(comparison, proof, chance, flips=10 * step, changes=step, source="simulated")
         Comparison(genesis).judge(prover.emergencies())  # many need the voter chain, some do not

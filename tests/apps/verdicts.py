@@ -16,8 +16,8 @@ from typing import Any
 from concordat_client import proofs, trust
 from concordat_client.errors import ProofRefused as ClientRefuses
 
-from audit.proofs.check import Proved, check_proof
-from audit.proofs.format import ProofRefused
+from audit.proofs.check import VerifiedProof, check_proof
+from audit.proofs.format import InvalidProof
 from ledger.genesis import GenesisFile
 
 
@@ -31,9 +31,9 @@ class Comparison:
 
     def judge(self, proof: bytes) -> bool:
         """Whether both accept the proof. Fails if they do not agree."""
-        one: Proved | None = None
+        one: VerifiedProof | None = None
         other: proofs.Proved | None = None
-        with suppress(ProofRefused):
+        with suppress(InvalidProof):
             one = check_proof(proof, self._genesis, self._voters)
         with suppress(ClientRefuses):
             other = proofs.check_proof(proof, self._trust)

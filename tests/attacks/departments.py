@@ -101,7 +101,7 @@ def approves_its_own_request(world: World) -> set[str]:
     return verified(world.branch)
 
 
-@attack("department", "limits of a grant", "more-than-received", THE_LEDGER)
+@attack("department", "limits of a grant", "exceeds-receipts", THE_LEDGER)
 def acknowledges_what_was_never_sent(world: World) -> set[str]:
     """Acknowledges more exchanges than were receipted."""
     item = encode(forms.Acknowledgement(*[bytes(32)] * 4))

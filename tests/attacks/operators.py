@@ -63,7 +63,7 @@ def alters_an_item(world: World) -> set[str]:
     return verified(world.branch)
 
 
-@attack("operator", "altered state", "key-differs", THE_LEDGER)
+@attack("operator", "altered state", "value-mismatch", THE_LEDGER)
 def revives_a_grant(world: World) -> set[str]:
     """Sets a revoked grant back to approved in the state."""
     key = store_keys.state_key(b"grant/" + world.revoked)
@@ -87,7 +87,7 @@ def plants_a_record_index(world: World) -> set[str]:
     return verified(world.branch)
 
 
-@attack("operator", "damaged file", "file-damaged", "the damaged file and its own checksum")
+@attack("operator", "damaged file", "file-corrupt", "the damaged file and its own checksum")
 def damages_a_file(world: World) -> set[str]:
     """Changes a byte in a file of the store and leaves its checksum."""
 
@@ -118,7 +118,7 @@ def cuts_the_last_block(world: World) -> set[str]:
     return verified(world.branch)
 
 
-@attack("operator", "other genesis", "other-ledger", "both genesis files and their fingerprints")
+@attack("operator", "other genesis", "ledger-mismatch", "both genesis files and their fingerprints")
 def exchanges_the_genesis(world: World) -> set[str]:
     """Puts another genesis into the store."""
     other = Consortium(settings=(("record-skew-ms", 1_000),)).genesis_file

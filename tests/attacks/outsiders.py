@@ -10,13 +10,13 @@ from support.leveldb_ledger import dataset, receipts
 from attacks.listing import THE_CHECK, THE_LEDGER, attack
 from attacks.powers import fork
 from attacks.world import World, blamed, proof_refused, prover, refused, verified
-from audit.evidence.equivocation import blame
-from audit.evidence.format import check_evidence, evidence_file
-from audit.evidence.statements import of_certificate, signatories_of
+from audit.evidence.equivocation import find_equivocations
+from audit.evidence.format import build_evidence_file, check_evidence
+from audit.evidence.statements import certificate_statements, genesis_signatories
 from audit.proofs.build import Prover
 from audit.proofs.check import check_tlog_proof
 from audit.proofs.format import parse_proof
-from audit.proofs.trust import Trust
+from audit.proofs.trust import TrustRoot
 from contracts.grants import parse_grant
 from contracts.membership import ChangeVoters
 from ledger import store_keys
@@ -78,7 +78,7 @@ def denies_a_grant_that_there_is(world: World) -> set[str]:
     proof = parse_proof(prover(world).absence("civil-affairs", "health", "vaccinations"))
     housing = parse_proof(prover(world).datasets("housing")).statement
     statement = msgspec.structs.replace(
-        proof.statement, consumer="housing", consumer_state=housing.member
+        proof.statement, consumer="housing", consumer_state=housing.department_state
     )
     return proof_refused(msgspec.structs.replace(proof, statement=statement).to_json(), world)
 
@@ -114,12 +114,12 @@ def doctors_the_voter_chain(world: World) -> set[str]:
     world.branch.decide(ChangeVoters((), (ids["housing"],)))
     world.branch.change_voters()
     world.branch.certify(world.consortium.departments)
-    chain = json.loads(prover(world).voters())
+    chain = json.loads(prover(world).voter_chain())
     signers = chain["changes"][0]["certificate"]["signers"]
     del signers[1:]
     compact = json.dumps(chain, separators=(",", ":")).encode()
     doctored = msgspec.json.format(compact, indent=1) + b"\n"
-    return refused(lambda: Trust(world.branch.genesis, doctored))
+    return refused(lambda: TrustRoot(world.branch.genesis, doctored))
 
 
 @attack("outsider", "framed by evidence", "refused: housing does not answer for …", THE_CHECK)
@@ -127,8 +127,10 @@ def names_an_honest_department(world: World) -> set[str]:
     """Writes an honest department's name into an evidence file."""
     one, other = fork(world)
     genesis = world.branch.genesis
-    found = blame(signatories_of(genesis.genesis), genesis.ledger_id, (one, other))
-    evidence = evidence_file(found, genesis)
+    found = find_equivocations(
+        genesis_signatories(genesis.genesis), genesis.ledger_id, (one, other)
+    )
+    evidence = build_evidence_file(found, genesis)
     return refused(lambda: check_evidence(evidence.replace(b'"health"', b'"housing"'), genesis))
 
 
@@ -143,7 +145,7 @@ def frames_with_a_signature_for_another_purpose(world: World) -> set[str]:
     stranger.block()
     entry = cosign(other, "housing", stranger.checkpoint)
     spliced = type(certificate).of(world.branch.checkpoint, [entry])
-    return {"nobody named"} if not blamed(one, more=of_certificate(spliced)) else {"framed"}
+    return {"nobody named"} if not blamed(one, more=certificate_statements(spliced)) else {"framed"}
 
 
 @attack("outsider", "altered proof", "refused: it leads to another root", THE_CHECK)
@@ -152,7 +154,7 @@ def puts_another_leaf_into_a_tlog_proof(world: World) -> set[str]:
     ids = [key[1:] for key, _ in world.branch.scan(b"r", b"s")]
     one, other = (parse_tlog_proof(prover(world).tlog_proof(each)) for each in ids[:2])
     spliced = type(one)(one.index, one.path, one.note, other.extra)
-    return refused(lambda: check_tlog_proof(spliced.to_bytes(), Trust(world.branch.genesis)))
+    return refused(lambda: check_tlog_proof(spliced.to_bytes(), TrustRoot(world.branch.genesis)))
 
 
 @attack("outsider", "false certificate", "certificate-invalid", THE_LEDGER)

@@ -12,7 +12,7 @@ from attacks.world import (
     force,
     verified,
 )
-from audit.evidence.statements import of_certificate
+from audit.evidence.statements import certificate_statements
 from contracts.grants import GrantApprove
 from contracts.membership import ChangeVoters
 from ledger import store_keys
@@ -124,7 +124,7 @@ def rewrites_the_past(world: World) -> set[str]:
     for number in range(12):
         new.block(dataset(world.consortium, "health", f"clean-{number}"), log=False)
     new.certify(LIARS)
-    return names(blamed(new, more=of_certificate(old)))
+    return names(blamed(new, more=certificate_statements(old)))
 
 
 @attack("majority", "certified nonsense", "unknown-grant", THE_LEDGER)
@@ -134,7 +134,7 @@ def certifies_a_forbidden_record(world: World) -> set[str]:
     return verified(world.branch)
 
 
-@attack("majority", "spliced ledgers", "other-ledger", THE_LEDGER)
+@attack("majority", "spliced ledgers", "ledger-mismatch", THE_LEDGER)
 def splices_two_ledgers(world: World) -> set[str]:
     """Continues this ledger with the blocks of another one of the same founders."""
     other = Branch(Consortium(settings=(("record-skew-ms", 1_000),)))

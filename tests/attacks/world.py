@@ -10,9 +10,9 @@ from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset, grant_request, receipts
 
-from audit.evidence.equivocation import blame
-from audit.evidence.format import check_evidence, evidence_file
-from audit.evidence.statements import Statements, signatories_of
+from audit.evidence.equivocation import find_equivocations
+from audit.evidence.format import build_evidence_file, check_evidence
+from audit.evidence.statements import Statements, genesis_signatories
 from audit.proofs.build import Prover
 from audit.proofs.check import check_proof
 from audit.reports.reconciliation import reconcile
@@ -118,7 +118,7 @@ def acknowledge(world: World, receipt_record: bytes, numbers: range, **changes: 
 
 def verified(branch: Branch, seen: Checkpoint | None = None) -> set[str]:
     """Codes of findings, with the refusal's code where a record was refused."""
-    report = Verifier(branch.genesis, branch, remembered=seen).run()
+    report = Verifier(branch.genesis, branch, trusted_checkpoint=seen).run()
     codes = {finding.code for finding in report.findings}
     for finding in report.findings:
         if finding.code == "record-refused":
@@ -129,10 +129,12 @@ def verified(branch: Branch, seen: Checkpoint | None = None) -> set[str]:
 def blamed(*branches: Branch, more: Statements | None = None) -> set[str]:
     """Departments named by an evidence file that stands alone."""
     genesis = branches[0].genesis
-    found = blame(signatories_of(genesis.genesis), genesis.ledger_id, branches, more=more)
+    found = find_equivocations(
+        genesis_signatories(genesis.genesis), genesis.ledger_id, branches, extra=more
+    )
     if not found:
         return set()
-    return set(check_evidence(evidence_file(found, genesis), genesis).departments)
+    return set(check_evidence(build_evidence_file(found, genesis), genesis).departments)
 
 
 def gaps(world: World) -> set[str]:

@@ -23,7 +23,7 @@ from bench.records import DATASET, publish, request_of
 from bench.report import Figure
 from bench.settings import Settings
 from bench.wire import Connection
-from node.exchange.bulk import BATCH_ITEMS
+from node.exchange.bulk import BATCH_ITEMS_MAX
 from node.http.routes.record_batches import MSGPACK, RECORDS_MAX
 
 STREAM_RECEIPTS = 200_000
@@ -161,7 +161,7 @@ async def _streams(
         run=lambda seconds: drive(1, one, seconds=seconds),
         before_run=refill,
         connections=[connection],
-        limit_rate=limit.receipts(len(cluster.names), BATCH_ITEMS).rate_max(
+        limit_rate=limit.receipts(len(cluster.names), BATCH_ITEMS_MAX).rate_max(
             primitives, settings.cores, STREAM_RECEIPTS
         ),
     )

@@ -294,7 +294,7 @@ def _counted(department: Department) -> bool:
     """Return True if a node has counted all exchanges on its ledger."""
     client = department.client("auditor")
     try:
-        reached: int = client.get("/v1/tallies/uses")["height"]
+        reached: int = client.get("/v1/usage/summary")["height"]
     except Failure:
         return False
     return reached == client.get("/v1/status")["certified_height"]

@@ -88,7 +88,7 @@ async def until_approved(steward: Connection, grant_id: str, *, poll_s: float) -
     async with asyncio.timeout(APPROVAL_S_MAX):
         while True:
             shown = await steward.request("GET", f"/v1/grants/{grant_id}")
-            if shown.json()["lets_through"]:
+            if shown.json()["allows_exchange"]:
                 return
             await asyncio.sleep(poll_s)
 

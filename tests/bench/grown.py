@@ -18,7 +18,7 @@ from hashlib import sha256
 from multiprocessing import get_context
 from pathlib import Path
 
-from audit.sources.leveldb_files import drop_foreign_tables
+from audit.sources.leveldb_files import delete_unreferenced_tables
 from bench.cluster import Authors, Nodes
 from bench.records import request_of
 from consensus import EntryPoint, HardState
@@ -32,7 +32,7 @@ from ledger.tree import leaf_hash
 from ledger.types import Height
 from node.credentials.identity import load_genesis, load_identity
 from node.replica.chain import Chain
-from node.replica.nonce_filter import READ_AT_ONCE, NonceFilter
+from node.replica.nonce_filter import LOAD_BATCH_SIZE, NonceFilter
 from node.replica.raft import RaftLog
 from node.replica.settings import ReplicaSettings
 from node.replica.write_buffer import WriteBuffer
@@ -93,8 +93,8 @@ def _extend(store: LevelStore, folders: Sequence[Path], blocks: Iterable[Block])
     buffer = WriteBuffer(store, last_batch_number=store.batch_number)
     nonces = NonceFilter(store, size_bytes=SETTINGS.nonce_filter_bytes)
     genesis = load_genesis(folders[0] / "genesis.json")
-    chain = Chain(genesis, buffer, nonces=nonces, late_max=SETTINGS.late_max)
-    for _ in range(0, chain.tip.tree_size + 1, READ_AT_ONCE):
+    chain = Chain(genesis, buffer, nonces=nonces, dirty_pages_max=SETTINGS.dirty_pages_max)
+    for _ in range(0, chain.tip.tree_size + 1, LOAD_BATCH_SIZE):
         nonces.load()
     for time_ms, raws in blocks:
         _execute(chain, time_ms, raws)
@@ -126,9 +126,9 @@ def _entry_hash(height: int) -> bytes:
 
 
 def _write(store: LevelStore, buffer: WriteBuffer) -> None:
-    batch = buffer.take(term=0, vote=None, signed_height=0)
+    batch = buffer.take_batch(term=0, vote=None, signed_height=0)
     store.write(batch)
-    buffer.landed(batch.number)
+    buffer.on_persisted(batch.number)
 
 
 def _end_here(
@@ -163,7 +163,7 @@ def _copy(source: Path, target: Path) -> None:
     shutil.copytree(source, target, copy_function=_link_table, ignore=lambda *_: ["LOCK"])
     # A store that closes during a compaction leaves an unused table. LevelDB gives its number
     # again, and would write over the other nodes' content.
-    drop_foreign_tables(target)
+    delete_unreferenced_tables(target)
 
 
 def _link_table(source: str, target: str) -> None:

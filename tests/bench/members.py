@@ -19,11 +19,11 @@ from bench.drive import Run
 from bench.machine import Primitives, usage
 from bench.report import Figure, summary
 from bench.settings import Settings
-from node.server.admin_log import NOTE_S
+from node.server.admin_log import FLUSH_INTERVAL_S
 
 VOTERS = 5
 IDLE_S = 15.0
-QUIET_S = NOTE_S + 5.0
+QUIET_S = FLUSH_INTERVAL_S + 5.0
 """Seconds without a block after which nodes are idle: new ones first record their settings."""
 
 BLOCKS_PER_S = 4

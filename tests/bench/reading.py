@@ -19,7 +19,7 @@ from bench.measure import measured
 from bench.records import post_record, publish, request_of
 from bench.report import Figure, summary
 from bench.settings import Settings
-from contracts.state_machine import candidate
+from contracts.state_machine import parse_candidate
 
 WRITERS, READERS = 16, 8
 
@@ -43,7 +43,7 @@ class Beside:
     async def write(self, number: int) -> int:
         """Write one record of a writer."""
         raw = request_of(self._cluster.authors, number)
-        record = candidate(raw).record
+        record = parse_candidate(raw).record
         assert record is not None, "it was made by the rules"
         record_id = record.record_id.hex()
         self.posted[record_id] = time.perf_counter()

@@ -26,13 +26,13 @@ import click
 from demo.cluster import Cluster
 
 from bench.cluster import DAY_MS, NAMES
-from contracts.grants import GrantRequest, grant
+from contracts.grants import GrantRequest, get_grant
 from contracts.limits import Limits
-from node.admin.dev import _put
+from node.admin.dev import _submit
 from node.config import load_config
 from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.department import Department
 
 PROVIDER, APPROVER, CONSUMER = NAMES[:3]
@@ -68,8 +68,8 @@ def prepare(cluster: Cluster) -> None:
 class Watched:
     """The consumer's network. arrivals: the time of each chunk of the last call."""
 
-    def __init__(self, service: Department) -> None:
-        network = service.node.network
+    def __init__(self, department: Department) -> None:
+        network = department.node.network
         assert network is not None
         self._call = network.call
         self.arrivals: list[float] = []
@@ -82,9 +82,9 @@ class Watched:
             yield chunk
 
 
-async def granted(cluster: Cluster, service: Department, number: int) -> bytes:
+async def granted(cluster: Cluster, department: Department, number: int) -> bytes:
     """Get a grant that both deciders have approved, and wait until the consumer's node knows."""
-    now_ms = service.node.clock.now_ms()
+    now_ms = department.node.clock.now_ms()
     body = GrantRequest(
         provider=PROVIDER,
         dataset="flats",
@@ -98,34 +98,34 @@ async def granted(cluster: Cluster, service: Department, number: int) -> bytes:
         limits=Limits(),
         onward=False,
     )
-    grant_id = await _put(service, "grant.request", body, f"request {number}")
+    grant_id = await _submit(department, "grant.request", body, f"request {number}")
     for name in (PROVIDER, APPROVER):
         steward = cluster[name].client("steward")
         await asyncio.to_thread(steward.post, f"/v1/grants/{grant_id.hex()}/approve")
-    await until(service, grant_id, "approved")
+    await until(department, grant_id, "approved")
     return grant_id
 
 
-async def until(service: Department, grant_id: bytes, status: str) -> float:
+async def until(department: Department, grant_id: bytes, status: str) -> float:
     """Wait until the consumer's node holds that status certified. Returns the monotonic time."""
-    async for _ in service.node.events.heights(-1, certified=True):
-        known = grant(service.node.view(), grant_id)
+    async for _ in department.node.events.heights(-1, certified=True):
+        known = get_grant(department.node.view(), grant_id)
         if known is None or known.status != status:
             continue
-        if known.decided.height <= service.node.events.certified_height:
+        if known.decided.height <= department.node.events.certified_height:
             return time.monotonic()
     raise AssertionError("the node stopped")
 
 
 async def one(
-    cluster: Cluster, service: Department, watched: Watched, number: int, pause_s_max: float
+    cluster: Cluster, department: Department, watched: Watched, number: int, pause_s_max: float
 ) -> float:
     """Run one round. Returns the milliseconds from certificate to last chunk, at least 0."""
     chance = random.Random(number)
-    grant_id = await granted(cluster, service, number)
+    grant_id = await granted(cluster, department, number)
     watched.arrivals.clear()
     wanted = DataRequest(grant_id, PURPOSE, "case", {"all": True}, None, "bench")
-    exchange = asyncio.ensure_future(service.consumer.exchange(wanted, timeout_s=60.0))
+    exchange = asyncio.ensure_future(department.consumer.exchange(wanted, timeout_s=60.0))
     while len(watched.arrivals) < 2 + chance.randrange(30) and not exchange.done():
         await asyncio.sleep(0.001)
     provider = cluster[PROVIDER].process
@@ -142,7 +142,7 @@ async def one(
         os.kill(provider.pid, signal.SIGSTOP)
     pause_s = chance.uniform(0, pause_s_max)
     asyncio.get_running_loop().call_later(pause_s, os.kill, provider.pid, signal.SIGCONT)
-    certified = await until(service, grant_id, "revoked")
+    certified = await until(department, grant_id, "revoked")
     await revoking
     outcome = "complete"
     try:
@@ -157,10 +157,10 @@ async def one(
 
 async def rounds(cluster: Cluster, count: int, pause_s_max: float) -> list[float]:
     """Run the consumer's node in this process. Returns every round's milliseconds."""
-    async with running(load_config(cluster[CONSUMER].folder / "node.toml")) as service:
-        watched = Watched(service)
+    async with run_node(load_config(cluster[CONSUMER].folder / "node.toml")) as department:
+        watched = Watched(department)
         return [
-            await one(cluster, service, watched, number, pause_s_max) for number in range(count)
+            await one(cluster, department, watched, number, pause_s_max) for number in range(count)
         ]
 
 

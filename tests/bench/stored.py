@@ -20,7 +20,7 @@ from support.factories import START_MS, Consortium
 from support.leveldb_ledger import RIGHT, Recorder, dataset, grant_request
 
 from audit.sources import leveldb
-from audit.verify.key_names import KINDS
+from audit.verify.key_names import KEY_KINDS
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,
@@ -110,7 +110,7 @@ def copied(folder: Path, copy: Path) -> Counter[str]:
         closing(leveldb.DB(str(copy), create_if_missing=True, **options)) as new,
     ):
         for key, value in database.iterator():
-            counted[KINDS[key[:1]]] += len(key) + len(value)
+            counted[KEY_KINDS[key[:1]]] += len(key) + len(value)
             new.put(key, value)
     leveldb.DB(str(copy), **options).close()  # which makes the log a table
     return counted

@@ -39,12 +39,12 @@ from support.factories import START_MS, Consortium  # noqa: E402
 from support.forged_ledgers import cosign  # noqa: E402
 from support.leveldb_ledger import dataset, grant_request, receipts  # noqa: E402
 
-from audit.sources.spill_store import ScratchFolder  # noqa: E402
+from audit.sources.spill_store import LevelDbScratchStore  # noqa: E402
 from audit.verify.replay import Replay  # noqa: E402
-from audit.verify.segment_reader import _segments  # noqa: E402
-from audit.verify.segments import Leaf, judge_segment, reread  # noqa: E402
+from audit.verify.segment_reader import _read_segments  # noqa: E402
+from audit.verify.segments import Leaf, parse_verified_leaves, verify_segment  # noqa: E402
 from audit.verify.verifier import Level, Verifier  # noqa: E402
-from audit.verify.workers import Cores  # noqa: E402
+from audit.verify.workers import LocalWorkerPool  # noqa: E402
 from contracts import exchanges, state_machine  # noqa: E402
 from contracts.grants import GrantApprove  # noqa: E402
 from contracts.refusals import Refusal  # noqa: E402
@@ -71,7 +71,7 @@ def batched(numbers: range, size: int) -> Iterator[range]:
 class Disk:
     """A ledger's leaves, attachments and certificate in LevelDB: a source, but no whole store."""
 
-    whole = False
+    is_full_store = False
 
     def __init__(self, folder: Path) -> None:
         self.db = leveldb.DB(str(folder), create_if_missing=True)
@@ -82,7 +82,7 @@ class Disk:
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         return iter(self.db.iterator(start=start, stop=stop))
 
-    def damage(self) -> Iterable[tuple[str, str]]:
+    def find_corruption(self) -> Iterable[tuple[str, str]]:
         return ()
 
 
@@ -113,7 +113,7 @@ class Maker:
         made = self._replay.execute(header, records)
         assert not made.block.refused, made.block.refused[:3]
         with self._disk.db.write_batch() as writes:
-            for key, value in made.stored:
+            for key, value in made.derived:
                 if key[:1] in (store_keys.LEAF, store_keys.ATTACHED):
                     writes.put(key, value)
         self.records += len(records)
@@ -255,10 +255,10 @@ class Used:
 def verified(disk: Disk, level: Level, processes: int) -> tuple[float, float]:
     """Verify a ledger. Returns CPU and wall seconds."""
     used = Used()
-    with Cores(processes) as judge, ScratchFolder() as scratch:
+    with LocalWorkerPool(processes) as judge, LevelDbScratchStore() as scratch:
         genesis = bench_consortium().genesis_file
-        report = Verifier(genesis, disk, level=level, judge=judge, scratch=scratch).run()
-    assert report.holds, report.findings[:3]
+        report = Verifier(genesis, disk, level=level, submit=judge, scratch=scratch).run()
+    assert report.is_valid, report.findings[:3]
     return used.since()
 
 
@@ -295,7 +295,7 @@ def signatures(disk: Disk, processes: int) -> tuple[float, float]:
 def kinds(disk: Disk) -> dict[str, tuple[int, float]]:
     """Return the number of records of each kind, and the contracts' median seconds for one."""
     spent: dict[str, list[float]] = {}
-    judge = BlockExecution.judge
+    judge = BlockExecution.execute_record
 
     def timed(execution: BlockExecution, entry: Candidate) -> Refusal | None:
         began = time.perf_counter()
@@ -304,9 +304,9 @@ def kinds(disk: Disk) -> dict[str, tuple[int, float]]:
         spent.setdefault(entry.record.header.kind, []).append(time.perf_counter() - began)
         return refusal
 
-    BlockExecution.judge = timed
+    BlockExecution.execute_record = timed
     Verifier(bench_consortium().genesis_file, disk).run()
-    BlockExecution.judge = judge
+    BlockExecution.execute_record = judge
     return {kind: (len(times), sorted(times)[len(times) // 2]) for kind, times in spent.items()}
 
 
@@ -324,13 +324,13 @@ def parts(disk: Disk) -> dict[str, float]:
         return run
 
     replay = Replay(bench_consortium().genesis_file, derive=False)
-    state_machine._judge_all = timed("contracts", state_machine._judge_all)
+    state_machine._execute_records = timed("contracts", state_machine._execute_records)
     StateTree.update = timed("state tree", StateTree.update)
-    segments = _segments(disk, 0, signatures=False, attachments=True)
+    segments = _read_segments(disk, 0, signatures=False, attachments=True)
     read = timed("reading leaves and what is attached", partial(next, segments, None))
-    judge = timed("canonical bytes, hashes, attachments", judge_segment)
-    again = timed("decoding again", lambda *given: list(reread(*given)))
-    execute = timed("execution", replay.execute_judged)
+    judge = timed("canonical bytes, hashes, attachments", verify_segment)
+    again = timed("decoding again", lambda *given: list(parse_verified_leaves(*given)))
+    execute = timed("execution", replay.execute_candidates)
     block: list[Leaf] = []
     while (segment := read()) is not None:
         for leaf in again(segment, judge(segment)):

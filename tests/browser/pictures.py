@@ -105,7 +105,7 @@ def take_app(browser: "Browser", url: str) -> None:
             break
         page.get_by_text("Sign out").click()
         page.wait_for_timeout(15_000)
-    page.locator('[data-state="holds"]').first.wait_for()
+    page.locator('[data-state="valid"]').first.wait_for()
     keep("my-data")
     page.close()
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 PORTAL = "civil-affairs"
 
-OFTEN = (Setting("index-every-ms", 20_000),)
+OFTEN = (Setting("index-interval-ms", 20_000),)
 """Setting of a consortium whose people see each use within a minute, not the next morning. Nodes
 look every 10 s whether they have to publish an index or to count one again."""
 
@@ -36,9 +36,9 @@ def issuer(cluster: Cluster) -> Iterator[ServedPerson]:
     (department.folder / "people.secret").write_text(SECRET)
     with (department.folder / "node.toml").open("a", encoding="utf-8") as file:
         secret = 'my_data_secret_file = "people.secret"'
-        file.write(f'\n[console]\naddress = "{department.url}"\n{secret}\n')
+        file.write(f'\n[console]\npublic_url = "{department.url}"\n{secret}\n')
     (port,) = free_ports(1)
-    back = f"{department.url}/my-data/sign-in/return"
+    back = f"{department.url}/my-data/sign-in/callback"
     with openid_provider(port, back, trusted) as person:
         be(person, PERSON.name, PERSON.id_number)
         yield person
@@ -60,7 +60,7 @@ def open_portal(cluster: Cluster, person: ServedPerson) -> None:
         "represented_until_claim": "represents.until",
         "portals": [{"department": PORTAL, "client_id": CLIENT_ID}],
     }
-    decided(cluster, by=list(cluster.departments), action="name-issuer", issuer=named)
+    decided(cluster, by=list(cluster.departments), action="add-issuer", issuer=named)
 
 
 def until_listed(cluster: Cluster, provider: str) -> None:
@@ -75,7 +75,7 @@ def until_listed(cluster: Cluster, provider: str) -> None:
 
     def is_listed() -> bool:
         known = auditor.get("/v1/grants", consumer=PORTAL, status="approved", limit=500)["items"]
-        opened = {each["provider"] for each in known if each["dataset"] == "uses-of-data"}
+        opened = {each["provider"] for each in known if each["dataset"] == "access-log"}
         indexes = auditor.get("/v1/records", kind="subjects.index", department=provider, limit=500)
         recounts = auditor.get("/v1/records", kind="subjects.recount", limit=500)["items"]
         if int(time.monotonic()) not in seconds:
@@ -100,7 +100,7 @@ def sign_in(page: "Page", person: ServedPerson) -> None:
 
 def until_complete(page: "Page", sign_in: Callable[[], None]) -> None:
     """Sign in until the list is complete: another department first counts a new index again."""
-    checked = [f"#check > [data-state={state}]:visible" for state in ("holds", "partly")]
+    checked = [f"#check > [data-state={state}]:visible" for state in ("valid", "partial")]
     while True:
         sign_in()
         page.locator(", ".join(checked)).wait_for()

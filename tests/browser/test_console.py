@@ -81,7 +81,7 @@ def decide(page: "Page", decision: str, text: str = "") -> None:
 def test_a_steward_approves_a_request_and_sees_that_it_is_in_force(city: City) -> None:
     grant_id = city.request(description="pupils' bus passes")
     page = city.person("tax-office")
-    page.goto("/console/waiting")
+    page.goto("/console/inbox")
     page.locator(f"a[href$='{grant_id}']").click()
     assert "pupils' bus passes" in page.locator(".lead").inner_text().lower()
     decide(page, "Approve")
@@ -167,11 +167,11 @@ def test_a_question_is_asked_and_answered_and_a_request_refused(city: City) -> N
     office, desk = city.person("tax-office"), city.person("service-desk")
     office.goto(f"/console/requests/{grant_id}")
     decide(office, "Ask Service Desk a question", "Why do you need it?")
-    desk.goto("/console/waiting")
+    desk.goto("/console/inbox")
     desk.locator(f"a[href$='{grant_id}']").click()
     assert "Why do you need it?" in desk.locator("main").inner_text()
     decide(desk, "Answer", "To print the passes.")
-    office.goto("/console/waiting")
+    office.goto("/console/inbox")
     row = office.locator("li", has=office.locator(f"a[href$='{grant_id}']"))
     assert "To print the passes." in row.inner_text()
     row.get_by_role("link").click()
@@ -188,7 +188,7 @@ def test_a_question_without_a_deadline_does_not_hide_when_a_decision_is_due(city
     grant_id = city.ask("tax-office", "grants", **wanted, **ASKED)["record_id"]
     city.ask("registry", f"grants/{grant_id}/ask", reason="Why do you need it?")
     page = city.person("tax-office")
-    page.goto("/console/waiting")
+    page.goto("/console/inbox")
     assert "no deadline" in page.locator("main ol li").first.inner_text()
     assert "The first is due" in page.locator("h1").inner_text()
 
@@ -200,7 +200,7 @@ def test_a_refusal_names_the_other_grants_and_a_long_reason_is_not_cut(city: Cit
     decide(page, "Approve")
     page.goto(f"/console/requests/{city.request()}")
     decide(page, "Refuse", "x" * 501)
-    assert "It has 501." in page.locator("#refuse-fault").inner_text()
+    assert "It has 501." in page.locator("#refuse-error").inner_text()
     assert page.locator("#refuse").input_value() == "x" * 501
     decide(page, "Refuse", "No law allows it.")
     assert "of each entry under other grants" in page.locator("caption").inner_text()
@@ -219,7 +219,7 @@ def test_a_reader_asks_for_more_time_and_for_nothing_else(city: City) -> None:
         reader.get_by_label("New last day").fill(f"{today + timedelta(days=days):%Y-%m-%d}")
         reader.get_by_role("button", name="Send the request").click()
         if answer:
-            assert answer in reader.locator("#until-fault").inner_text()
+            assert answer in reader.locator("#until-error").inner_text()
     assert "It waits for Tax Office." in reader.locator("main").inner_text()
     provider.goto(f"/console/requests/{grant_id}")
     assert "This request changes a grant." in provider.locator("main").inner_text()
@@ -284,7 +284,7 @@ def test_a_steward_approves_less_time_and_lower_amounts(city: City) -> None:
     page.get_by_role("button", name="Sign the decision").click()
     field = page.get_by_label("Rows in all")
     assert field.get_attribute("aria-invalid") == "true"
-    assert "digits alone" in page.locator("#rows_max-fault").inner_text()
+    assert "digits alone" in page.locator("#rows_max-error").inner_text()
     assert page.get_by_label("Last day").input_value() == last.isoformat()
     field.fill("100")
     page.get_by_role("button", name="Sign the decision").click()
@@ -308,7 +308,7 @@ def test_a_bad_value_of_a_narrower_approval_keeps_the_page_accessible(city: City
         page.locator("summary").click()
         page.locator("#rate").fill("0")
         page.locator("button.first").click()
-        page.locator("#rate-fault").wait_for()
+        page.locator("#rate-error").wait_for()
         assert faults(page) == []
 
 
@@ -330,20 +330,20 @@ def test_each_form_says_at_the_field_what_is_wrong(city: City) -> None:
         "until": "This day is over",
         "rows": "at least 10",
     }.items():
-        assert word in desk.locator(f"#{name}-fault").inner_text()
+        assert word in desk.locator(f"#{name}-error").inner_text()
     assert faults(desk) == []
     for day in ("9999-12-31", "2400-01-01"):
         desk.locator("form").evaluate_all("forms => forms.forEach(form => form.noValidate = true)")
         desk.get_by_label("Last day").fill(day)
         desk.get_by_role("button", name="Send the request").click()
-        assert "can last until" in desk.locator("#until-fault").inner_text()
+        assert "can last until" in desk.locator("#until-error").inner_text()
     owner = city.person("tax-office")
     owner.goto("/console/publish/companies")
     owner.get_by_label("Meaning of name").fill("")
     owner.get_by_label("personal data").check()
     owner.get_by_label("Field that identifies a person").select_option("")
     owner.get_by_role("button", name="Sign the change").click()
-    assert "about people" in owner.locator("#subject-fault").inner_text()
+    assert "about people" in owner.locator("#subject-error").inner_text()
     assert owner.get_by_label("personal data").is_checked()
     assert owner.get_by_label("Meaning of name").input_value() == ""
     assert faults(owner) == []
@@ -355,9 +355,9 @@ def test_the_back_button_leads_to_a_form_that_was_refused(city: City, scripts: b
     page = city.person("tax-office", java_script_enabled=scripts)
     page.goto(f"/console/requests/{city.request()}")
     decide(page, "Refuse")
-    page.locator("#refuse-fault").wait_for()
+    page.locator("#refuse-error").wait_for()
     page.get_by_role("link", name="Readers").click()
-    page.wait_for_url("**/console/readers")
+    page.wait_for_url("**/console/access-log")
     page.go_back()
     assert "wants to read name of Companies" in page.locator("h1").inner_text()
 
@@ -378,7 +378,7 @@ def test_the_last_day_is_the_same_on_each_page(city: City) -> None:
     owner = city.person("tax-office")
     owner.goto(f"/console/requests/{desk.url.rpartition('/')[2]}")
     decide(owner, "Approve")
-    for path in ("waiting", "catalogue/tax-office/companies"):
+    for path in ("inbox", "catalogue/tax-office/companies"):
         owner.goto(f"/console/{path}")
         assert day in owner.locator("main").inner_text()
 
@@ -408,7 +408,7 @@ def test_a_wrong_token_a_signed_out_session_and_another_site_get_nothing(city: C
     page.get_by_role("button", name="Sign out").click()
     page.get_by_label("Token").wait_for()
     page.context.add_cookies(stolen)
-    page.goto("/console/waiting")
+    page.goto("/console/inbox")
     page.get_by_label("Token").fill("cct_wrong")
     page.get_by_role("button", name="Sign in").click()
     assert "does not work here" in page.get_by_role("alert").inner_text()
@@ -449,11 +449,11 @@ def test_a_table_is_published_and_names_that_attack_are_only_text(city: City) ->
     assert page.locator("h1").inner_text() == title
     grant_id = city.request(description=ATTACK + "z" * 200)
     page.set_viewport_size({"width": 390, "height": 844})
-    for path in ("catalogue", "catalogue/tax-office/companies", "waiting", f"requests/{grant_id}"):
+    for path in ("catalogue", "catalogue/tax-office/companies", "inbox", f"requests/{grant_id}"):
         page.goto(f"/console/{path}")
         assert "owned" not in page.title().replace(ATTACK, "")
         assert faults(page) == []
-    page.goto("/console/forms")
+    page.goto("/console/form-check")
     page.locator("textarea").fill("z" * 200)
     page.get_by_role("button", name="Check").click()
     page.get_by_text("Your form").wait_for()
@@ -505,7 +505,7 @@ def test_among_5000_datasets_of_a_department_people_find_theirs(city: City) -> N
     page.get_by_label("Search").fill("sheet 4999")
     page.keyboard.press("Enter")
     page.get_by_role("link", name="Sheet 4999").click()
-    page.goto("/console/forms")
+    page.goto("/console/form-check")
     page.locator("textarea").fill("number of the person")
     page.get_by_role("button", name="Check").click()
     page.get_by_text("and 4").wait_for()
@@ -527,7 +527,7 @@ def test_without_a_majority_pages_say_that_nothing_can_be_signed(
         try:
             wait_for(lambda: "ready" in (tmp_path / "alone").read_text("utf-8"), "the node")
             page = visitor(city.browser, url, "cct_dev-tax-office-steward").new_page()
-            page.goto("/console/waiting")
+            page.goto("/console/inbox")
             assert "Nothing can be signed now" in page.get_by_role("status").inner_text()
             head, notice = page.locator("header").bounding_box(), page.locator("p.notice")
             said = notice.bounding_box()

@@ -45,11 +45,11 @@ def office(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Office]:
             (housing.folder / "client.secret").write_text(SECRET)
             with (housing.folder / "node.toml").open("a", encoding="utf-8") as file:
                 file.write(
-                    f'\n[console]\naddress = "{housing.url}"\nissuer = "http://localhost:{port}"\n'
+                    f'\n[console]\npublic_url = "{housing.url}"\nissuer = "http://localhost:{port}"\n'
                     f'client_id = "{CLIENT_ID}"\nclient_secret_file = "client.secret"\n'
                     '[roles]\ndata-stewards = "steward"\nnode-operators = "operator"\n'
                 )
-            with openid_provider(port, f"{housing.url}/console/sign-in/return") as person:
+            with openid_provider(port, f"{housing.url}/console/sign-in/callback") as person:
                 made.start()
                 yield Office(housing.url, housing.folder, browser, person)
         finally:
@@ -89,6 +89,6 @@ def test_without_a_role_a_person_learns_whom_to_ask(office: Office) -> None:
 
 
 def test_an_answer_that_this_browser_did_not_ask_for_signs_nobody_in(office: Office) -> None:
-    page = office.open("/console/sign-in/return?code=abc&state=def")
-    assert "did not confirm who you are" in page.locator("main").inner_text()
+    page = office.open("/console/sign-in/callback?code=abc&state=def")
+    assert "did not confirm your identity" in page.locator("main").inner_text()
     assert page.get_by_role("button", name="Sign out").count() == 0

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 def test_a_form_asks_only_for_what_nobody_holds(browser: "Browser", node: Developing) -> None:
     page = signed_in(browser, node, "steward", java_script_enabled=False)
-    page.goto("/console/forms")
+    page.goto("/console/form-check")
     page.get_by_label("Fields, one a line").fill("full name\ndate of birth\nshoe size")
     page.get_by_role("button", name="Check").click()
     expect(page.get_by_role("heading", level=1)).to_contain_text("1 of 3")
@@ -82,5 +82,5 @@ def test_a_page_that_does_not_exist_is_named_in_the_persons_language(
 
 def test_a_steward_sees_who_read_and_who_gets_nothing(browser: "Browser", node: Developing) -> None:
     page = signed_in(browser, node, "auditor", java_script_enabled=False)
-    page.goto("/console/readers")
+    page.goto("/console/access-log")
     expect(page.get_by_role("heading", level=1)).to_contain_text("read your data")

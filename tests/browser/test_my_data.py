@@ -103,11 +103,11 @@ def test_a_person_sees_a_use_checks_it_asks_why_and_gets_an_answer(city: City) -
     page.get_by_label("Your question").fill("I have a flat. Why did you look?")
     assert faults(page) == []
     page.get_by_role("button", name="Send the question").click()
-    expect(page.locator("#questions")).to_contain_text("has to answer by")
+    expect(page.locator("#inquiries")).to_contain_text("has to answer by")
 
     housing = city.cluster["housing"]
     office = visitor(city.browser, housing.url, housing.tokens["steward"]).new_page()
-    office.goto("/console/waiting")
+    office.goto("/console/inbox")
     office.get_by_role("link", name="Answer").click()
     expect(office.locator("main")).to_contain_text("I have a flat")
     expect(office.locator("main")).to_contain_text("H-18")
@@ -117,12 +117,12 @@ def test_a_person_sees_a_use_checks_it_asks_why_and_gets_an_answer(city: City) -
     expect(office.locator("h1")).to_contain_text("has your answer")
 
     sign_in(page, city.person)
-    expect(page.locator("#questions")).to_contain_text("a larger one")
+    expect(page.locator("#inquiries")).to_contain_text("a larger one")
     until_listed(city.cluster, PORTAL)
     sign_in(page, city.person)
     expect(page.get_by_text("looked on")).to_contain_text("times)")  # also if somebody else did
     records = city.cluster["transport"].client("auditor").get("/v1/records", limit=500)["items"]
-    assert "question.answer" in {each["kind"] for each in records}
+    assert "inquiry.reply" in {each["kind"] for each in records}
     ledger = json.dumps(records)
     assert not [each for each in (PERSON.id_number, "a flat", "a larger one") if each in ledger]
 
@@ -145,7 +145,7 @@ def test_the_file_that_a_person_takes_away_holds_at_another_department(
     )
 
     shown = json.loads(download.value.path().read_text())
-    shown |= {"offices": [each | {"index": None} for each in shown["offices"]], "uses": []}
+    shown |= {"providers": [each | {"index": None} for each in shown["providers"]], "entries": []}
     silent = tmp_path / "silent.json"
     silent.write_text(json.dumps(shown, separators=(",", ":")))
     other.locator("#file").set_input_files(silent)
@@ -160,7 +160,7 @@ def test_a_list_that_lacks_a_use_is_never_called_complete(city: City) -> None:
     def shorten(route: "Route") -> None:
         answer = route.fetch()
         found = json.loads(answer.text())
-        route.fulfill(response=answer, body=json.dumps(found | {"uses": found["uses"][1:]}))
+        route.fulfill(response=answer, body=json.dumps(found | {"entries": found["entries"][1:]}))
 
     page.route("**/my-data/list.json*", shorten)
     sign_in(page, city.person)
@@ -242,7 +242,7 @@ def test_no_browser_and_no_proxy_keeps_a_page_about_a_person(city: City) -> None
     sign_in(page, city.person)
     use = page.get_by_role("link", name="full name").first.get_attribute("href")
     listed = page.locator("#check").get_attribute("data-list")
-    for address in ("/my-data", use, listed, "/my-data/uses/99?of=x", "/my-data/nowhere"):
+    for address in ("/my-data", use, listed, "/my-data/access-log/99?session=x", "/my-data/nowhere"):
         answer = page.request.get(str(address))
         assert answer.headers["cache-control"] == "no-store", address
     [cookie] = [each for each in page.context.cookies() if each["name"] == "concordat-my-data"]

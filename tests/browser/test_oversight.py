@@ -70,7 +70,7 @@ def test_an_odd_exchange_is_noticed_asked_about_and_explained(
     expect(heading).to_contain_text("Nothing else stands out")
     expect(heading).to_contain_text("1 question has no answer yet")
     steward = signed_in(browser, desk, "steward", java_script_enabled=False)
-    steward.goto("/console/waiting")
+    steward.goto("/console/inbox")
     steward.get_by_role("link", name="Registry asks for an explanation").click()
     assert faults(signed_in(browser, desk, "steward", **PHONE)) == []
     steward.get_by_label("Your explanation").fill("The new form prints the name.")
@@ -80,13 +80,13 @@ def test_an_odd_exchange_is_noticed_asked_about_and_explained(
     )
     assert "question" not in title(auditor)
     expect(auditor.get_by_text("The new form prints the name.")).to_be_visible()
-    (known,) = asked(registry, "questions?answered=true").json()["items"]
+    (known,) = asked(registry, "inquiries?answered=true").json()["items"]
     assert (known["department"], known["topic"]) == ("service-desk", "new-field")
-    assert known["answer"]["reason"] == "The new form prints the name."
+    assert known["reply"]["reason"] == "The new form prints the name."
     (same,) = asked(registry, "alerts").json()
     assert same["fields"] == ["name"]
-    again = asked(registry, f"questions/{known['question_id'][:16]}/answer", reason="No.")
-    assert again.json()["code"] == "not-asked"
+    again = asked(registry, f"inquiries/{known['inquiry_id'][:16]}/reply", reason="No.")
+    assert again.json()["code"] == "not-the-addressee"
 
 
 def test_an_operator_learns_who_may_see_it(browser: "Browser", desk: Developing) -> None:

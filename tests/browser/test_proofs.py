@@ -81,7 +81,7 @@ def test_a_seal_fills_only_for_what_the_ledger_proves(
 
     look()
     seal = page.locator("button[data-proof]")
-    expect(seal).to_have_attribute("data-state", "holds")
+    expect(seal).to_have_attribute("data-state", "valid")
     expect(seal.locator(".checked")).to_be_visible()
     seal.click()
     expect(page.get_by_role("dialog")).to_contain_text("Your browser has checked this fact itself")
@@ -94,7 +94,7 @@ def test_a_seal_fills_only_for_what_the_ledger_proves(
 
     page.route("**/console/exchange", lie)
     look()
-    expect(seal).to_have_attribute("data-state", "differs")
+    expect(seal).to_have_attribute("data-state", "invalid")
     expect(seal.locator(".checked")).to_have_count(0)
 
 
@@ -110,7 +110,7 @@ def test_a_seal_does_not_take_the_proof_of_another_exchange(
     page.goto("/console/exchange")
     page.get_by_label("Case number").fill("P-2")
     page.get_by_role("button", name="Look it up").click()
-    expect(page.locator("button[data-proof]")).to_have_attribute("data-state", "differs")
+    expect(page.locator("button[data-proof]")).to_have_attribute("data-state", "invalid")
 
 
 @pytest.mark.slow

@@ -237,11 +237,11 @@ class States:
             raft._timer.elapsed = raft._timer.limit
             raft.tick()
         elif given == BEAT:
-            raft._leading._since_heartbeat = driver.settings.heartbeat_ticks
+            raft._leading._heartbeat_elapsed = driver.settings.heartbeat_ticks
             raft.tick()
         elif given == LAPSE:
             raft._timer.elapsed = driver.settings.election_ticks
-            raft.abdicate()
+            raft.step_down()
         elif given == LAND:
             driver.land()
         elif given == CRASH:
@@ -413,14 +413,14 @@ def forget_time(driver: Driver, bounds: Bounds) -> None:
     lapsed = bounds.lapses and raft._timer.elapsed >= driver.settings.election_ticks
     raft._timer.elapsed = driver.settings.election_ticks if lapsed else 0
     raft._timer.limit = 2 * driver.settings.election_ticks
-    raft._timer.waits = 0
-    raft._told = UNTOLD
+    raft._timer.timeouts = 0
+    raft._last_soft_state = UNTOLD
     leading = raft._leading
     if leading is not None:
-        leading._since_heartbeat = leading._since_renewal = leading._transfer_ticks = 0
+        leading._heartbeat_elapsed = leading._election_elapsed = leading._transfer_ticks = 0
         for progress in leading.peers.values():
-            progress.quiet_heartbeats = progress.silent_ticks = progress.again_bytes = 0
-            progress.reached = progress.next - 1
+            progress.quiet_heartbeats = progress.silent_ticks = progress.resent_bytes = 0
+            progress.highest_sent = progress.next - 1
 
 
 def facts_of(driver: Driver) -> Facts:

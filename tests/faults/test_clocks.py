@@ -35,7 +35,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 def names(department: Department, odd: Department) -> bool:
     """Whether a department's node says that the clock of the odd one, and no other, is apart."""
     odd_id = odd.client("operator").get("/v1/status")["node_id"]
-    return [alarm.split()[2] for alarm in alarms(department, "clock-apart")] == [odd_id]
+    return [alarm.split()[2] for alarm in alarms(department, "clock-skew")] == [odd_id]
 
 
 def alarms(department: Department, code: str) -> list[str]:

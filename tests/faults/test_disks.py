@@ -163,7 +163,7 @@ def test_a_node_on_a_store_from_a_backup_takes_no_part_and_the_others_go_on(
         subprocess.run(["rm", "-r", str(node.folder / "data")], check=True)
         backup.rename(node.folder / "data")
         node.start()
-        wait_for(lambda: standing(node) == "behind", "the node to notice its old store")
+        wait_for(lambda: standing(node) == "rolled-back", "the node to notice its old store")
         others = ["tourism", "transport"]
         written = [
             cluster[name]
@@ -172,7 +172,7 @@ def test_a_node_on_a_store_from_a_backup_takes_no_part_and_the_others_go_on(
             for name in others
         ]
         assert all(set(written) <= set(record_ids(cluster[name])) for name in others)
-        assert standing(node) == "behind"
+        assert standing(node) == "rolled-back"
     finally:
         load.close()
     for department in cluster.departments.values():
@@ -186,7 +186,7 @@ def standing(department: Department) -> str:
         answer = httpx2.get(f"{department.url}/readyz", trust_env=False, verify=False)
     except httpx2.HTTPError:
         return ""
-    return str(answer.json().get("standing", ""))
+    return str(answer.json().get("replica_status", ""))
 
 
 def shared_people(cluster: Cluster) -> str:

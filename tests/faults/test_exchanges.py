@@ -80,7 +80,7 @@ def granted(cluster: Cluster, dataset: str) -> str:
     }
     grant_id = str(cluster[CONSUMER].client("steward").post("/v1/grants", wanted)["record_id"])
     cluster[PROVIDER].client("steward").post(f"/v1/grants/{grant_id}/approve")
-    seen(cluster[CONSUMER], grant_id, lets_through=True)
+    seen(cluster[CONSUMER], grant_id, allows_exchange=True)
     return grant_id
 
 

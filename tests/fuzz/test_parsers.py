@@ -23,22 +23,28 @@ from contracts.catalogue import Description, Field, QueryRefused, parse_descript
 from contracts.catalogue import SourceField as SourceField
 from contracts.grants import parse_grant
 from contracts.registry import CONTRACTS
-from contracts.state_machine import candidate, parse_tip
+from contracts.state_machine import parse_candidate, parse_tip
 from ledger import blocks, checkpoints, genesis, notes, records, state_tree, tree, witnesses
 from ledger.checkpoints import SIGNED_CHECKPOINT
 from ledger.codec import encode
 from ledger.errors import Malformed
 from ledger.state_tree import StateProof
 from node.exchange.spool import (
-    ANSWER,
-    RELEASE_HEAD,
+    CHUNK,
+    RELEASE_HEADER,
     RESUME,
     Chunk,
-    ReleaseHead,
+    ReleaseHeader,
     Resume,
 )
 from node.peers import frames
-from node.privacy.access_log import SHOWN, TOLD_ANSWER, TOLD_WANTED, UseDetails, UseDetailsRequest
+from node.privacy.access_log import (
+    ACCESS_LOG,
+    DETAILS_REQUEST,
+    DETAILS_RESPONSE,
+    AccessDetails,
+    AccessDetailsRequest,
+)
 from node.replica.messages import PEER_MESSAGE, Forward
 
 CONSORTIUM = Consortium()
@@ -80,12 +86,15 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
     "exchange item": (exchanges.parse_item, encode(exchanges.Void(ZERO, ZERO, 0, "x"))),
     "exchange request": (exchanges.parse_request, b""),
     "question about a person": (
-        TOLD_WANTED.decode,
-        encode(UseDetailsRequest("housing", "a.b.c", (ZERO,))),
+        DETAILS_REQUEST.decode,
+        encode(AccessDetailsRequest("housing", "a.b.c", (ZERO,))),
     ),
-    "answer about a person": (TOLD_ANSWER.decode, encode((UseDetails("A-17", True, False), None))),
+    "answer about a person": (
+        DETAILS_RESPONSE.decode,
+        encode((AccessDetails("A-17", True, False), None)),
+    ),
     "uses of a person's data": (
-        SHOWN.decode,
+        ACCESS_LOG.decode,
         encode(ShownUses(5, ProvenUses(ZERO, (), StateProof((), None)), ("ada",), ((),))),
     ),
     "signed request": (
@@ -96,8 +105,8 @@ SAMPLES: dict[str, tuple[Callable[[bytes], Any], bytes]] = {
         parse_opening,
         Opening(ZERO.hex(), ZERO.hex(), [ZERO.hex()], Asked(["a"], "{}", ZERO.hex(), {})).to_line(),
     ),
-    "answer": (ANSWER.decode, encode(Chunk(("a",), (("x",), (1,), (None,))))),
-    "release": (RELEASE_HEAD.decode, encode(ReleaseHead(ZERO, b"i", ZERO, (ZERO,), None))),
+    "answer": (CHUNK.decode, encode(Chunk(("a",), (("x",), (1,), (None,))))),
+    "release": (RELEASE_HEADER.decode, encode(ReleaseHeader(ZERO, b"i", ZERO, (ZERO,), None))),
     "resumption": (RESUME.decode, encode(Resume(ZERO, 1))),
     "peer message": (PEER_MESSAGE.decode, encode(Forward((RECORD.to_bytes(),)))),
     "append": (
@@ -148,8 +157,8 @@ def test_every_cut_of_a_sample_is_refused_or_parses(name: str) -> None:
 
 @given(st.binary(max_size=400))
 def test_a_candidate_is_made_of_any_bytes(data: bytes) -> None:
-    made = candidate(data)
-    assert (made.record is None) == bool(made.fault)
+    made = parse_candidate(data)
+    assert (made.record is None) == bool(made.parse_error)
 
 
 @given(st.binary(max_size=200))
@@ -188,7 +197,7 @@ def test_any_json_is_a_query_or_refused(value: Any) -> None:
 @given(st.binary(max_size=400), st.binary(max_size=400))
 def test_random_files_are_damage_and_nothing_worse(log: bytes, table: bytes) -> None:
     assert list(leveldb_files.log_records(log)) is not None
-    with contextlib.suppress(leveldb_files._Broken, IndexError):
+    with contextlib.suppress(leveldb_files._ParseError, IndexError):
         list(leveldb_files._check_table("t", table + bytes(48)))
 
 

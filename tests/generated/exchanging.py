@@ -3,12 +3,12 @@
 import os
 
 from concordat_node_client import AuthenticatedClient
-from concordat_node_client.api.exchanges import exchange
-from concordat_node_client.models import ExchangeRequestBody, ExchangeResult, ExchangeWantedQuery
+from concordat_node_client.api.exchanges import create_exchange
+from concordat_node_client.models import ExchangeRequestBody, ExchangeResult, ExchangeRequestBodyQuery
 
 client = AuthenticatedClient(os.environ["URL"], os.environ["TOKEN"])
-query = ExchangeWantedQuery.from_dict({"where": {"id_number": "SYN-0001"}})
-wanted = ExchangeRequestBody(os.environ["GRANT"], os.environ["PURPOSE"], "A-1", query)
-answer = exchange.sync(client=client, body=wanted, idempotency_key="generated")
-assert isinstance(answer, ExchangeResult), answer
-print(answer.rows)
+query = ExchangeRequestBodyQuery.from_dict({"where": {"id_number": "SYN-0001"}})
+body = ExchangeRequestBody(os.environ["GRANT"], os.environ["PURPOSE"], "A-1", query)
+response = create_exchange.sync(client=client, body=body, idempotency_key="generated")
+assert isinstance(response, ExchangeResult), response
+print(response.rows)

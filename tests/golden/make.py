@@ -87,11 +87,11 @@ def make_nodes(folder: Path) -> None:
         wait_for(lambda: settled(cluster), "both nodes to agree")
     finally:
         cluster.close()
-    os.environ["CONCORDAT_AUDIT_MEMORY"] = str(folder / "memory")
+    os.environ["CONCORDAT_AUDIT_STATE_DIR"] = str(folder / "memory")
     audited = ("audit", "verify", str(housing.folder / "data"), "--genesis", str(cluster.genesis))
     run(program("concordat", *audited))
     secrets = {
-        "recovery_key": recovery_of("housing").for_paper(),
+        "recovery_key": recovery_of("housing").format_for_paper(),
         "tokens": {name: each.tokens for name, each in cluster.departments.items()},
         "ports": {
             name: [each.http_port, each.rpc_port] for name, each in cluster.departments.items()
@@ -124,7 +124,7 @@ def exchanged(cluster: Cluster, name: str) -> str:
     grant_id: str = steward.post("/v1/grants", wanted)["record_id"]
     wait_for(lambda: settled(cluster), "the request to be at health")
     health.post(f"/v1/grants/{grant_id}/approve")
-    wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["lets_through"], "the grant")
+    wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the grant")
     genesis = housing.folder / "genesis.json"
     with Client(housing.url, housing.tokens["app"], genesis=genesis) as app:
         assert len(app.exchange(grant_id, purpose=PURPOSE, case=CASE, query=QUERY).rows) == 1

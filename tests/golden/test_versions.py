@@ -44,14 +44,14 @@ def done(command: Any, *arguments: object, typed: str = "") -> str:
 
 
 def test_the_auditor_verifies_its_ledgers(made: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("CONCORDAT_AUDIT_MEMORY", str(made / "memory"))
+    monkeypatch.setenv("CONCORDAT_AUDIT_STATE_DIR", str(made / "memory"))
     for store, genesis in (
         ("health/data", "health/genesis.json"),
         ("housing/data", "housing/genesis.json"),
         ("every-kind/data", "every-kind/genesis.json"),
     ):
         said = done(concordat, "audit", "verify", made / store, "--genesis", made / genesis)
-        assert ("continues the checkpoint" in said) == (store != "every-kind/data"), said
+        assert ("extends the trusted checkpoint" in said) == (store != "every-kind/data"), said
 
 
 def test_its_proofs_and_evidence_show_what_they_showed(made: Path, project: Path) -> None:
@@ -63,7 +63,7 @@ def test_its_proofs_and_evidence_show_what_they_showed(made: Path, project: Path
         if name == "evidence.json":
             found = check_evidence(data, genesis).facts()
         else:  # the client and the browser do not read proofs that accuse a department
-            assert name == "left-out.json" or comparison.judge(data), f"both refuse {name}"
+            assert name == "omission.json" or comparison.judge(data), f"both refuse {name}"
             found = shown_by(check_proof(data, genesis))
         assert json.loads(json.dumps(found)) == shown
 
@@ -102,7 +102,7 @@ def test_its_vaults_open(made: Path) -> None:
         vault = Vault(made / name / "spool" / "vault", load_identity(made / name / "keys"))
         try:
             entries = [entry for _, entry in vault.exchanges()]
-            counts = [vault.fields_asked(entry.grant_id) for entry in entries]
+            counts = [vault.get_field_usage(entry.grant_id) for entry in entries]
         finally:
             vault.close()
         assert [type(entry) for entry in entries] == [side, side]

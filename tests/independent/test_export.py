@@ -83,7 +83,7 @@ def check_tiles(folder: Path, hashes: list[bytes]) -> None:
 
 
 def check_note(
-    note: str, ledger_id: bytes, voters: set[bytes], lying_voters: int
+    note: str, ledger_id: bytes, voters: set[bytes], byzantine_voters: int
 ) -> tuple[int, int, bytes]:
     """Height, size and root of a checkpoint that enough of the voters have cosigned."""
     text, _, lines = note.partition("\n\n")
@@ -99,7 +99,7 @@ def check_note(
         time = int.from_bytes(raw[4:12], "big")
         signed(node_id, f"cosignature/v1\ntime {time}\n{text}\n".encode(), raw[12:])
         signers.add(node_id)
-    require(2 * len(signers & voters) > len(voters) + lying_voters, "too few signatures")
+    require(2 * len(signers & voters) > len(voters) + byzantine_voters, "too few signatures")
     return int(height.removeprefix("height ")), int(size), base64.b64decode(root)
 
 
@@ -110,8 +110,8 @@ def check_export(folder: Path) -> dict[str, int]:
     _, _, _, departments, voters, settings, _ = msgpack.unpackb(genesis)
     keys = {key: name for name, _, record_keys, *_ in departments for key, _ in record_keys}
     note = (folder / "checkpoint").read_text(encoding="utf-8")
-    lying_voters = dict(settings).get("lying-voters", 0)
-    height, size, root = check_note(note, ledger_id, set(voters), lying_voters)
+    byzantine_voters = dict(settings).get("byzantine-voters", 0)
+    height, size, root = check_note(note, ledger_id, set(voters), byzantine_voters)
     leaves = leaves_of(folder, size)
     hashes = [digest(b"\x00" + leaf) for leaf in leaves]
     require(root_of(hashes) == root, "root")

@@ -71,7 +71,7 @@ def genesis_voters(genesis_file: bytes) -> tuple[bytes, set[bytes], int]:
         require(key in keys.pop(entry["department"], set()), "a founder's key")
         signed(key, b"concordat/genesis/v1\x00" + ledger_id, plain(entry["signature"]))
     require(keys == {}, "a founder did not sign")
-    needed = (len(voters) + dict(settings).get("lying-voters", 0)) // 2 + 1
+    needed = (len(voters) + dict(settings).get("byzantine-voters", 0)) // 2 + 1
     return ledger_id, set(voters), needed
 
 

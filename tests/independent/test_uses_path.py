@@ -118,7 +118,7 @@ def test_a_path_leads_to_the_root_by_other_means(uses: list[bytes]) -> None:
 
 def test_an_accusation_holds_only_if_the_use_is_in_neither_list() -> None:
     vectors = Path(__file__).resolve().parent.parent / "vectors" / "proofs"
-    statement = json.loads((vectors / "left-out.json").read_bytes())["statement"]
+    statement = json.loads((vectors / "omission.json").read_bytes())["statement"]
     assert accused_of(statement) == "health"
     # Whether the vector's absence path ends at the third receipt's own key depends on its hashes.
     untagged = "the index has this key|the path is of another key"

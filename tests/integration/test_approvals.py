@@ -12,16 +12,16 @@ from demo.cluster import free_ports
 from support import event_loop
 
 from audit.reports.policy_replay import automatic_decisions
-from contracts.grants import Grant, GrantAmend, grant
+from contracts.grants import Grant, GrantAmend, get_grant
 from contracts.limits import Limits
 from contracts.policies import PolicyPublish
-from node.admin.dev import YEAR_MS, _found, _put, _sample
+from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
 from node.exchange import auto_approval
 from node.exchange.consumer import DataRequest
 from node.replica.ports import Accepted, Rejected
 from node.runtime.node import Node, OutcomeUnknown
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.department import Department
 
 POLICY = """
@@ -33,10 +33,10 @@ forbid(principal, action, resource) when { context.onward };
 """
 
 
-async def settled(service: Department, grant_id: bytes) -> Grant:
+async def settled(department: Department, grant_id: bytes) -> Grant:
     """The grant once nothing of it waits."""
-    async for _ in service.node.events.heights(-1, certified=True):
-        known = grant(service.node.view(), grant_id)
+    async for _ in department.node.events.heights(-1, certified=True):
+        known = get_grant(department.node.view(), grant_id)
         if known is not None and known.pending is None:
             return known
     raise AssertionError("the node stopped")
@@ -49,22 +49,22 @@ def run(folder: Path, scene: Callable[[Department, Department, bytes], Awaitable
     async def play() -> None:
         async with asyncio.timeout(60), AsyncExitStack() as stack:
             services = [
-                await stack.enter_async_context(running(load_config(folder / name / "node.toml")))
+                await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
                 for name in names
             ]
-            plain = bytes.fromhex(await _sample(services))
+            plain = bytes.fromhex(await _set_up_sample_grant(services))
             await scene(services[0], services[1], plain)
 
-    _found(folder, names, f"127.0.0.1:{port}")
+    _create_consortium(folder, names, f"127.0.0.1:{port}")
     event_loop.run(play())
 
 
 async def more_of(consumer: Department, first: bytes) -> list[bytes]:
     """Renew a grant, and request it anew. Returns what has to wait for a steward."""
-    known = grant(consumer.node.view(), first)
+    known = get_grant(consumer.node.view(), first)
     assert known is not None
-    await _put(consumer, "grant.amend", GrantAmend(first, known.request), "renewal")
-    return [first, await _put(consumer, "grant.request", known.request, "second")]
+    await _submit(consumer, "grant.amend", GrantAmend(first, known.request), "renewal")
+    return [first, await _submit(consumer, "grant.request", known.request, "second")]
 
 
 def refuse_once(node: Node, kind: bytes, monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
@@ -85,22 +85,22 @@ def refuse_once(node: Node, kind: bytes, monkeypatch: pytest.MonkeyPatch) -> lis
 def test_a_request_is_decided_by_policy_after_a_full_queue_and_that_holds_before_an_auditor(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(auto_approval, "AGAIN_S", 0.0)
+    monkeypatch.setattr(auto_approval, "RETRY_S", 0.0)
 
     async def scene(provider: Department, consumer: Department, plain: bytes) -> None:
         refused = refuse_once(provider.node, b"grant.permit", monkeypatch)
-        known = grant(provider.node.view(), plain)
+        known = get_grant(provider.node.view(), plain)
         assert known is not None
         published = PolicyPublish("residents")
         document = POLICY.encode()
-        await _put(provider, "policy.publish", published, "policy", document=document)
+        await _submit(provider, "policy.publish", published, "policy", document=document)
         cases = {
             "small": ({"limits": Limits(rows_max=10)}, "approved"),
             "onward": ({"limits": Limits(rows_max=10), "onward": True}, "refused"),
         }
         for name, (changes, status) in cases.items():
             wanted = msgspec.structs.replace(known.request, **changes)
-            grant_id = await _put(consumer, "grant.request", wanted, name)
+            grant_id = await _submit(consumer, "grant.request", wanted, name)
             decided = await settled(consumer, grant_id)
             assert decided.status == status
             assert decided.decided.actor == "policy engine"
@@ -115,17 +115,17 @@ def test_a_request_is_decided_by_policy_after_a_full_queue_and_that_holds_before
                 )
                 received = await consumer.consumer.exchange(ask, timeout_s=20.0)
                 with closing(received):
-                    assert len(received.answer().rows) == 1
+                    assert len(received.read_chunk().rows) == 1
                 more = await more_of(consumer, grant_id)
         for each in more:
-            left = grant(provider.node.view(), each)
+            left = get_grant(provider.node.view(), each)
             assert left is not None and left.pending is not None
         large = msgspec.structs.replace(
             known.request, valid_until_ms=wanted.valid_from_ms + YEAR_MS
         )
-        waits = await _put(consumer, "grant.request", large, "large")
-        await _put(provider, "policy.publish", published, "again", document=document)
-        left = grant(provider.node.view(), waits)
+        waits = await _submit(consumer, "grant.request", large, "large")
+        await _submit(provider, "policy.publish", published, "again", document=document)
+        left = get_grant(provider.node.view(), waits)
         assert left is not None and left.status == "requested"
         found = automatic_decisions(provider.node.store, provider.node.genesis)
         assert [(each.said.verdict, each.supported) for each in found] == [
@@ -143,7 +143,7 @@ def test_a_policy_that_is_replaced_during_a_decision_is_followed_by_the_new_one(
     async def scene(provider: Department, consumer: Department, plain: bytes) -> None:
         async def publish(text: str) -> None:
             body = PolicyPublish("residents")
-            await _put(provider, "policy.publish", body, None, document=text.encode())
+            await _submit(provider, "policy.publish", body, None, document=text.encode())
 
         submit, replaced = provider.node.submit, []
 
@@ -155,10 +155,10 @@ def test_a_policy_that_is_replaced_during_a_decision_is_followed_by_the_new_one(
 
         await publish("forbid(principal, action, resource);")
         monkeypatch.setattr(provider.node, "submit", too_late)
-        known = grant(provider.node.view(), plain)
+        known = get_grant(provider.node.view(), plain)
         assert known is not None
         decided = await settled(
-            provider, await _put(consumer, "grant.request", known.request, None)
+            provider, await _submit(consumer, "grant.request", known.request, None)
         )
         assert replaced and decided.status == "approved"
 

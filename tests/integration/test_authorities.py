@@ -21,7 +21,7 @@ from demo.cluster import Cluster, Department, program
 from faults.load import wait_for
 from support.in_process_cluster import found_here
 
-from audit.sources.ca_bundle import remedy_for
+from audit.sources.ca_bundle import get_tls_remedy
 
 
 def issue(folder: Path, days: tuple[int, int] = (-1, 30)) -> None:
@@ -120,9 +120,9 @@ def test_commands_accept_a_citys_own_authority_and_say_how(node: Department, com
 @pytest.mark.parametrize(
     ("host", "days", "remedy"),
     [
-        ("localhost", (-1, 30), "host name that is in the node's certificate"),
-        ("127.0.0.1", (-3, -1), "has to renew http.tls_certificate"),
-        ("127.0.0.1", (1, 3), "Set this machine's clock"),
+        ("localhost", (-1, 30), "host name from the node's certificate"),
+        ("127.0.0.1", (-3, -1), "must renew http.tls_certificate"),
+        ("127.0.0.1", (1, 3), "contact the node's operator"),
     ],
 )
 def test_each_fault_of_a_certificate_has_its_remedy(
@@ -144,4 +144,4 @@ def test_each_fault_of_a_certificate_has_its_remedy(
         with pytest.raises(httpx2.ConnectError) as raised, httpx2.Client(verify=verify) as http:
             http.get(url)
         answering.join()
-    assert remedy in (remedy_for(raised.value) or "")
+    assert remedy in (get_tls_remedy(raised.value) or "")

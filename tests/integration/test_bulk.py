@@ -20,20 +20,20 @@ from support.in_process_cluster import found_here
 
 from cli.xroad import Half, half_of, imported, records
 from contracts.exchanges import TOTAL_MAX
-from contracts.grants import Grant, GrantDecision, grant
+from contracts.grants import Grant, GrantDecision, get_grant
 from ledger.records import Record
-from node.admin.dev import YEAR_MS, _found, _put, _sample
+from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
 from node.exchange import bulk
-from node.exchange.bulk import BATCH_ITEMS, FLYING_MAX
-from node.http.routes.bulk import MALFORMED_MAX, MSGPACK, NDJSON, PART_ENTRIES
+from node.exchange.bulk import BATCH_ITEMS_MAX, IN_FLIGHT_MAX
+from node.http.routes.bulk import BATCH_ENTRIES, MALFORMED_MAX, MSGPACK, NDJSON
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
 from node.server.app import make_app
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.department import Department
 
-COUNT = 2 * BATCH_ITEMS + 7
+COUNT = 2 * BATCH_ITEMS_MAX + 7
 SMALL = 100
 """Items in a batch, where it does not matter how many."""
 
@@ -53,16 +53,18 @@ class Sides:
         }
 
     @staticmethod
-    def _client(service: Department, *datasets: str, name: str = "sidecar") -> httpx2.AsyncClient:
-        service.tokens.revoke(name)
-        secret = service.tokens.add(
+    def _client(
+        department: Department, *datasets: str, name: str = "sidecar"
+    ) -> httpx2.AsyncClient:
+        department.tokens.revoke(name)
+        secret = department.tokens.add(
             name=name,
             role="app",
-            expires_at_ms=service.node.clock.now_ms() + YEAR_MS,
+            expires_at_ms=department.node.clock.now_ms() + YEAR_MS,
             datasets=datasets,
         )
         return httpx2.AsyncClient(
-            transport=httpx2.ASGITransport(app=make_app(service)),
+            transport=httpx2.ASGITransport(app=make_app(department)),
             base_url="http://node",
             headers={"Authorization": f"Bearer {secret}"},
             timeout=60,
@@ -96,7 +98,7 @@ class Sides:
         return content | {"status": answer.status_code}
 
     def known(self) -> Grant:
-        found = grant(self.provider.node.view(), bytes.fromhex(self.grant_id))
+        found = get_grant(self.provider.node.view(), bytes.fromhex(self.grant_id))
         assert found is not None
         return found
 
@@ -106,7 +108,7 @@ def lines(entries: Iterable[object]) -> bytes:
 
 
 def counts(answer: dict[str, Any]) -> tuple[int, int, int, int]:
-    return (answer["received"], answer["accepted"], answer["known"], answer["refused"])
+    return (answer["received"], answer["accepted"], answer["duplicates"], answer["refused"])
 
 
 def run(folder: Path, scene: Callable[[Sides], Awaitable[None]]) -> None:
@@ -117,13 +119,13 @@ def run(folder: Path, scene: Callable[[Sides], Awaitable[None]]) -> None:
     async def play() -> None:
         async with asyncio.timeout(120), AsyncExitStack() as stack:
             services = [
-                await stack.enter_async_context(running(load_config(folder / name / "node.toml")))
+                await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
                 for name in names
             ]
-            await scene(Sides(services[0], services[1], await _sample(services)))
+            await scene(Sides(services[0], services[1], await _set_up_sample_grant(services)))
 
     if not (folder / names[0]).exists():
-        _found(folder, names, f"127.0.0.1:{port}")
+        _create_consortium(folder, names, f"127.0.0.1:{port}")
     event_loop.run(play())
 
 
@@ -161,10 +163,10 @@ def test_a_stream_can_be_sent_again_to_another_node_of_the_department(
     async def scene() -> None:
         async with asyncio.timeout(120), AsyncExitStack() as stack:
             one, desk, other = [
-                await stack.enter_async_context(running(load_config(each.folder / "node.toml")))
+                await stack.enter_async_context(run_node(load_config(each.folder / "node.toml")))
                 for each in map(cluster.__getitem__, titles)
             ]
-            grant_id = await _sample([one, desk])
+            grant_id = await _set_up_sample_grant([one, desk])
             first, second = (Sides(each, desk, grant_id) for each in (one, other))
             submit_all = one.node.submit_all
 
@@ -219,9 +221,9 @@ def test_each_entry_that_is_refused_says_why_and_holds_up_no_other(tmp_path: Pat
         )
         answer = await sides.send("receipts", body)
         assert counts(answer) == (12, 6, 0, 6)
-        refused = {each["place"]: each["code"] for each in answer["refusals"]}
+        refused = {each["position"]: each["code"] for each in answer["refusals"]}
         malformed = dict.fromkeys((6, 7, 8, 9), "malformed-entry")
-        assert refused == {4: "other-content", 5: "unknown-grant"} | malformed
+        assert refused == {4: "content-mismatch", 5: "unknown-grant"} | malformed
         answer = await sides.send("receipts", msgpack.packb(good[0]) + b"\xc1 damage", MSGPACK)
         assert counts(answer) == (2, 0, 1, 1)
         cut = b"".join(map(msgpack.packb, good))[:-1]
@@ -229,7 +231,7 @@ def test_each_entry_that_is_refused_says_why_and_holds_up_no_other(tmp_path: Pat
             answer = await sides.send("receipts", body, form)
             assert counts(answer) == (6, 0, 5, 1)
             assert answer["refusals"][0] | {"detail": ""} == {
-                "place": 6,
+                "position": 6,
                 "code": "malformed-entry",
                 "detail": "",
             }
@@ -242,7 +244,7 @@ def test_each_entry_that_is_refused_says_why_and_holds_up_no_other(tmp_path: Pat
 def test_entries_under_a_grant_that_was_revoked_cost_no_blocks(tmp_path: Path) -> None:
     async def scene(sides: Sides) -> None:
         decision = GrantDecision(bytes.fromhex(sides.grant_id), "as agreed")
-        await _put(sides.provider, "grant.revoke", decision, None)
+        await _submit(sides.provider, "grant.revoke", decision, None)
         before = sides.provider.node.events.height
         answer = await sides.send("receipts", lines(sides.entries(range(COUNT))))
         assert counts(answer) == (COUNT, 0, 0, COUNT)
@@ -270,9 +272,9 @@ def test_a_stream_of_malformed_entries_is_soon_read_no_further(tmp_path: Path) -
             for damage, form in ((b"x\n", NDJSON), (b"\x01", MSGPACK)):
                 before = good if form == NDJSON else msgpack.packb(json.loads(good))
                 answer = await sides.send(side, before + damage * 20_000, form)
-                assert MALFORMED_MAX < answer["refused"] <= MALFORMED_MAX + PART_ENTRIES
-                assert answer["received"] == answer["refusals"][-1]["place"]
-                assert "nothing is read from here on" in answer["refusals"][-1]["detail"]
+                assert MALFORMED_MAX < answer["refused"] <= MALFORMED_MAX + BATCH_ENTRIES
+                assert answer["received"] == answer["refusals"][-1]["position"]
+                assert "the rest of the stream was not read" in answer["refusals"][-1]["detail"]
         assert sides.known().exchanges == 1
 
     run(tmp_path, scene)
@@ -280,16 +282,18 @@ def test_a_stream_of_malformed_entries_is_soon_read_no_further(tmp_path: Path) -
 
 def test_a_token_for_other_datasets_writes_neither_half(tmp_path: Path) -> None:
     async def scene(sides: Sides) -> None:
-        for side, service in (
+        for side, department in (
             ("receipts", sides.provider),
             ("acknowledgements", sides.consumer),
         ):
             entries = sides.entries(range(3), side)
-            sides.clients[side] = sides._client(service, "registry/parking")
+            sides.clients[side] = sides._client(department, "registry/parking")
             answer = await sides.send(side, lines(entries))
             assert counts(answer) == (3, 0, 0, 3)
             assert {each["code"] for each in answer["refusals"]} == {"outside-scope"}
-            sides.clients[side] = sides._client(service, "registry/parking", "registry/residents")
+            sides.clients[side] = sides._client(
+                department, "registry/parking", "registry/residents"
+            )
             assert counts(await sides.send(side, lines(entries))) == (3, 3, 0, 0)
             stranger = sides.entries([9])[0] | {"grant_id": token("no grant")}
             if side == "receipts":
@@ -311,7 +315,7 @@ def test_a_node_indexes_no_receipts_of_grants_that_others_hold(tmp_path: Path) -
         answer = await sides.send("acknowledgements", halves)
         assert counts(answer) == (3, 0, 0, 3)
         assert {each["code"] for each in answer["refusals"]} == {"not-the-consumer"}
-        assert sides.provider.journal.indexed(bytes.fromhex(sides.grant_id)) == 0
+        assert sides.provider.bulk_journal.indexed_line_count(bytes.fromhex(sides.grant_id)) == 0
 
     run(tmp_path, scene)
 
@@ -319,7 +323,7 @@ def test_a_node_indexes_no_receipts_of_grants_that_others_hold(tmp_path: Path) -
 def test_a_slow_stream_leaves_turns_to_other_apps(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bulk, "TURN_S", 0.1)
+    monkeypatch.setattr(bulk, "TIME_SLICE_S", 0.1)
 
     async def scene(sides: Sides) -> None:
         begun, go_on = asyncio.Event(), asyncio.Event()
@@ -363,8 +367,8 @@ def test_a_stream_is_read_no_further_than_its_token_counts(tmp_path: Path) -> No
 def test_a_stream_that_was_cut_off_within_a_batch_is_resumed_without_repeat(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bulk, "BATCH_ITEMS", SMALL)
-    count = (FLYING_MAX + 1) * SMALL + 7
+    monkeypatch.setattr(bulk, "BATCH_ITEMS_MAX", SMALL)
+    count = (IN_FLIGHT_MAX + 1) * SMALL + 7
 
     async def first(sides: Sides) -> None:
         submit_all = sides.provider.node.submit_all
@@ -380,12 +384,12 @@ def test_a_stream_that_was_cut_off_within_a_batch_is_resumed_without_repeat(
             answer = await sides.send("receipts", lines(sides.entries(range(count))))
         assert answer["status"] == 504
         # What was under way beside the lost one has landed, and nothing was sent after it.
-        assert sides.known().exchanges == (FLYING_MAX + 1) * SMALL
+        assert sides.known().exchanges == (IN_FLIGHT_MAX + 1) * SMALL
 
     async def second(sides: Sides) -> None:
         resumed = lines(sides.entries(range(SMALL - 3, count)))
         answer = await sides.send("receipts", resumed)
-        assert counts(answer) == (count - SMALL + 3, 7, FLYING_MAX * SMALL + 3, 0)
+        assert counts(answer) == (count - SMALL + 3, 7, IN_FLIGHT_MAX * SMALL + 3, 0)
         assert sides.known().exchanges == count
 
     run(tmp_path, first)
@@ -499,6 +503,9 @@ def test_an_entry_that_repeats_a_refused_one_is_not_called_known(tmp_path: Path)
         answer = await sides.send("receipts", lines([good, bad, bad, good, bad]))
         assert counts(answer) == (5, 1, 1, 3)
         answer = await sides.send("receipts", lines([bad, bad | {"grant_id": sides.grant_id}]))
-        assert {each["code"] for each in answer["refusals"]} == {"unknown-grant", "other-content"}
+        assert {each["code"] for each in answer["refusals"]} == {
+            "unknown-grant",
+            "content-mismatch",
+        }
 
     run(tmp_path, scene)

@@ -8,8 +8,8 @@ from typing import Any
 import httpx2
 import pytest
 
-from contracts.exchanges import Void, opens
-from contracts.grants import GrantDecision, grant
+from contracts.exchanges import Void, verify_opening
+from contracts.grants import GrantDecision, get_grant
 from integration.test_gateway import PURPOSE, Pair, run
 from integration.test_large import fill, names_of
 from ledger import store_keys
@@ -33,20 +33,20 @@ async def ask(
     pair: Pair, key: str = "k", query: dict[str, Any] = ONE, *, timeout_s: float = 10.0
 ) -> DataResponse:
     wanted = DataRequest(pair.grant_id, PURPOSE, "case", query, None, "tester")
-    return await pair.consumer.retries.exchange(wanted, key, timeout_s=timeout_s)
+    return await pair.consumer.idempotent_exchanges.exchange(wanted, key, timeout_s=timeout_s)
 
 
 async def once(pair: Pair, key: str = "k", **more: Any) -> bytes:
     """The exchange under which an answer about one person comes."""
     with closing(await ask(pair, key, **more)) as received:
-        assert received.answer().rows == (ROW,)
+        assert received.read_chunk().rows == (ROW,)
         return received.exchange_id
 
 
 async def acknowledged(pair: Pair, count: int) -> None:
     """The ledger has so many receipts, each acknowledged once, and none is void."""
     async for _ in pair.consumer.node.events.heights(-1, certified=True):
-        known = grant(pair.consumer.node.view(), pair.grant_id)
+        known = get_grant(pair.consumer.node.view(), pair.grant_id)
         assert known is not None
         if known.acknowledged >= count:
             assert (known.exchanges, known.acknowledged, known.voided) == (count, count, 0)
@@ -55,14 +55,14 @@ async def acknowledged(pair: Pair, count: int) -> None:
 
 async def reopened(pair: Pair, *, after_ms: int = 0) -> None:
     """The consumer's node forgets what it holds in memory, as at a restart so much later."""
-    service = pair.consumer
-    await service.retries.close()
-    path = service.retries._retained._store.path
-    node = service.node
+    department = pair.consumer
+    await department.idempotent_exchanges.close()
+    path = department.idempotent_exchanges._store._store.path
+    node = department.node
     kept = IdempotencyStore(
         path, node.identity, node.alarms, lambda: node.clock.now_ms() + after_ms
     )
-    object.__setattr__(service, "retries", IdempotentExchanges(node, service.consumer, kept))
+    object.__setattr__(department, "retries", IdempotentExchanges(node, department.consumer, kept))
 
 
 def test_a_retry_gets_the_same_answer_under_the_same_receipt(tmp_path: Path) -> None:
@@ -91,7 +91,7 @@ def test_a_tiny_answer_about_many_people_takes_the_room_of_their_proofs(tmp_path
         people = [f"SYN-9{number:03}" for number in range(1_000)]
         query = {"where": {"id_number": {"in": people}}}
         with closing(await ask(pair, query=query, timeout_s=30.0)) as received:
-            assert received.answer().rows == ()
+            assert received.read_chunk().rows == ()
         small = await once(pair, "another key")
         await acknowledged(pair, 2)
         kept = pair.provider.provider._table.repeatable
@@ -116,12 +116,12 @@ def test_an_app_finds_its_exchange_by_case_and_opens_who_acted(tmp_path: Path) -
     """By HTTP: with a key, past the framework and through it."""
 
     async def scene(pair: Pair) -> None:
-        service = pair.consumer
-        expires_at_ms = service.node.clock.now_ms() + RETAINED_MS
-        secret = service.tokens.add(name="desk", role="steward", expires_at_ms=expires_at_ms)
+        department = pair.consumer
+        expires_at_ms = department.node.clock.now_ms() + RETAINED_MS
+        secret = department.tokens.add(name="desk", role="steward", expires_at_ms=expires_at_ms)
         wanted = {"grant_id": pair.grant_id.hex()[:16], "purpose": PURPOSE, "query": ONE}
         async with httpx2.AsyncClient(
-            transport=httpx2.ASGITransport(app=make_app(service)),
+            transport=httpx2.ASGITransport(app=make_app(department)),
             base_url="http://node/v1",
             headers={"Authorization": f"Bearer {secret}"},
             timeout=60,
@@ -136,7 +136,9 @@ def test_an_app_finds_its_exchange_by_case_and_opens_who_acted(tmp_path: Path) -
             assert first.status_code == 200 and first.json() == again.json(), first.text
             for path in ("exchanges", "exchanges?timeout_ms=9000"):
                 other = await post(path, "k 1", case="A-17", actor="clerk-8")
-                assert other.status_code == 409 and other.json()["type"].endswith("key-reused")
+                assert other.status_code == 409 and other.json()["type"].endswith(
+                    "idempotency-key-reused"
+                )
                 for wrong in ("", "k" * 65, "\u00fc".encode()):
                     answer = await post(path, wrong, case="A-17")  # type: ignore[arg-type]
                     assert answer.status_code == 422 and "Idempotency-Key" in answer.text
@@ -153,16 +155,16 @@ def test_an_app_finds_its_exchange_by_case_and_opens_who_acted(tmp_path: Path) -
             assert refused.status_code == 422 and "Normalization Form C" in refused.text
             asked["reason"] = "a complaint about (a-17)"  # which all members would read
             assert (await client.get("exchanges", params=asked)).status_code == 200
-            leaves = service.node.store.scan(store_keys.LEAF, b"m")
+            leaves = department.node.store.scan(store_keys.LEAF, b"m")
             assert not [leaf for _, leaf in leaves if b"a-17" in leaf.lower()]
         assert found["exchange_id"] == first.json()["exchange_id"]
         assert (found["actor"], other["actor"]) == ("clerk-7", "desk")
         receipts = {each.exchange_id.hex(): each for each in pair.receipts()}
         for shown in (found, other):
             for role in ("case", "actor"):
-                assert opens(
+                assert verify_opening(
                     getattr(receipts[shown["exchange_id"]], role),
-                    service.node.ledger_id,
+                    department.node.ledger_id,
                     role=role,  # type: ignore[arg-type]
                     blinding=bytes.fromhex(shown["blindings"][role]),
                     content=shown[role].encode(),
@@ -206,7 +208,7 @@ def test_an_answer_lost_between_the_nodes_is_sent_again_after_its_window(
             "the first window is over"
         )
         await reopened(pair)
-        assert await once(pair) == opened.prepared.asked.exchange_id
+        assert await once(pair) == opened.prepared.request.exchange_id
         await acknowledged(pair, 1)
 
     run(tmp_path, scene, window_ms=1_000)
@@ -216,7 +218,7 @@ def test_nothing_is_handed_out_again_after_a_revocation(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         await once(pair)
         body = GrantDecision(pair.grant_id, "over")
-        record = pair.provider.author.build(UnsignedRecord("grant.revoke", body, "a person"))
+        record = pair.provider.signer.build(UnsignedRecord("grant.revoke", body, "a person"))
         await pair.provider.node.submit(record.to_bytes(), wait="committed", timeout_s=10)
         with pytest.raises(ExchangeRefused, match="grant-revoked"):
             await ask(pair)
@@ -229,7 +231,7 @@ def test_a_retry_during_a_suspension_does_not_spoil_those_after_it(
 ) -> None:
     async def scene(pair: Pair) -> None:
         async def decide(kind: str) -> None:
-            record = pair.provider.author.build(
+            record = pair.provider.signer.build(
                 UnsignedRecord(kind, GrantDecision(pair.grant_id, "a test"), "x")
             )
             done = await pair.provider.node.submit(
@@ -263,11 +265,11 @@ def test_a_large_answer_is_kept_on_disk_encrypted_until_its_time_is_over(tmp_pat
         await reopened(pair)
         assert names_of(await ask(pair, query={"where": {"registered": True}})) == names
         await acknowledged(pair, 1)
-        kept = pair.consumer.retries._retained
+        kept = pair.consumer.idempotent_exchanges._store
         on_disk = b"".join(file.read_bytes() for file in kept._store.path.iterdir())
         assert len(on_disk) > 400_000 and b"SYN-0001" not in on_disk and b"ROW-0000" not in on_disk
         await reopened(pair, after_ms=RETAINED_MS)
-        assert not list(pair.consumer.retries._retained._store.keys(b""))
+        assert not list(pair.consumer.idempotent_exchanges._store._store.keys(b""))
 
     run(tmp_path, scene, prepare=lambda folder: fill(folder, rows=2_000))
 

@@ -7,16 +7,16 @@ import pytest
 from starlette.requests import Request
 
 from integration.test_refused_exchanges import Bench, run
-from node.console.grant_cache import OpenGrants
+from node.console.grant_cache import GrantCache
 from node.console.i18n import Translator
-from node.console.inquiry_cache import KnownQuestions
+from node.console.inquiry_cache import InquiryCache
 from node.console.page_context import PageContext
 from node.console.pseudonyms import Pseudonyms
 from node.console.sessions import Sessions
 from node.console.views import exchange
 from node.credentials.tokens import Token
 from node.exchange.consumer import DataRequest
-from node.http.routes.exchanges import requested
+from node.http.routes.exchanges import search_exchanges
 from node.roles import Role
 
 
@@ -24,7 +24,7 @@ def test_the_end_of_an_exchange_is_found_within_limits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scene(bench: Bench) -> None:
-        service = bench.consumer
+        department = bench.consumer
         wanted = DataRequest(
             grant_id=bench.plain_id,
             purpose=bench.plain.purpose,
@@ -33,14 +33,16 @@ def test_the_end_of_an_exchange_is_found_within_limits(
             fields=None,
             actor="app",
         )
-        received = await service.consumer.exchange(wanted, timeout_s=20)
+        received = await department.consumer.exchange(wanted, timeout_s=20)
         received.close()
         token = Token("app", "app", "", 0)
-        page = await asyncio.to_thread(requested, service, token, "C-1", None, after=b"", limit=20)
+        page = await asyncio.to_thread(
+            search_exchanges, department, token, "C-1", None, after=b"", limit=20
+        )
         [asked] = page.items
 
         async def course() -> exchange.ExchangeTimeline:
-            return await asyncio.to_thread(exchange._course, service, asked, 1)
+            return await asyncio.to_thread(exchange._build_timeline, department, asked, 1)
 
         while (found := await course()).end_ms is None:
             await asyncio.sleep(0.05)
@@ -49,7 +51,7 @@ def test_the_end_of_an_exchange_is_found_within_limits(
         for limit in ("LEAVES_MAX", "ATTACHED_BYTES_MAX"):
             with monkeypatch.context() as limited:
                 limited.setattr(exchange, limit, 0)
-                limited.setattr(exchange, "_end_in", lambda *_: None)
+                limited.setattr(exchange, "_find_outcome", lambda *_: None)
                 found = await course()
                 assert (found.end_ms, found.is_searched) == (None, False)
 
@@ -58,7 +60,7 @@ def test_the_end_of_an_exchange_is_found_within_limits(
 
 def test_an_app_sees_only_its_own_exchanges_of_a_case(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
-        service = bench.consumer
+        department = bench.consumer
         for app in ("permits", "taxes"):
             wanted = DataRequest(
                 grant_id=bench.plain_id,
@@ -68,13 +70,13 @@ def test_an_app_sees_only_its_own_exchanges_of_a_case(tmp_path: Path) -> None:
                 fields=None,
                 actor=app,
             )
-            (await service.consumer.exchange(wanted, timeout_s=20)).close()
+            (await department.consumer.exchange(wanted, timeout_s=20)).close()
         plain = f"{bench.plain.provider}/{bench.plain.dataset}"
 
         async def seen(name: str, role: Role, *datasets: str) -> int:
             token = Token(name, role, "", 2**50, datasets)
             page = await asyncio.to_thread(
-                requested, service, token, "C-1", None, after=b"", limit=20
+                search_exchanges, department, token, "C-1", None, after=b"", limit=20
             )
             return len(page.items)
 
@@ -90,15 +92,15 @@ def test_an_app_sees_only_its_own_exchanges_of_a_case(tmp_path: Path) -> None:
 
 def test_only_those_who_decide_and_audit_see_the_names_of_colleagues(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
-        service = bench.consumer
-        people, sessions = Pseudonyms(tmp_path, service.author.identity), Sessions(service)
+        department = bench.consumer
+        people, sessions = Pseudonyms(tmp_path, department.signer.identity), Sessions(department)
         ann = people.remember("ann at the provider", "Ann")
 
         def seen(role: str) -> str:
-            session = sessions.with_roles("ben", "Ben", (role,))
+            session = sessions.start_with_roles("ben", "Ben", (role,))
             request = Request({"type": "http"})
-            known = people, OpenGrants(), KnownQuestions()
-            return PageContext(request, service, Translator("en"), *known, session).name_of(ann)
+            known = people, GrantCache(), InquiryCache()
+            return PageContext(request, department, Translator("en"), *known, session).name_of(ann)
 
         assert [seen(role) for role in ("steward", "auditor", "app")] == ["Ann", "Ann", ann]
 

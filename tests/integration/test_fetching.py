@@ -8,7 +8,7 @@ import pytest
 from support import event_loop
 
 from contracts.catalogue import DatasetOffer
-from contracts.consortium import nodes
+from contracts.consortium import get_active_nodes
 from integration.test_retries import DOCUMENT, DRAFT, STEWARD, found
 from node.admin.replace_identity import replace_identity
 from node.config import load_config
@@ -17,7 +17,7 @@ from node.peers.dialer import OTHER_KEY
 from node.replica import ports
 from node.replica.messages import BlocksRequest
 from node.replica.rollback_guard import ReplicaStatus
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks import block_sync
 from node.tasks.department import Department
 
@@ -25,14 +25,14 @@ NOBODY = "127.0.0.1:9"
 """An address where nobody listens."""
 
 
-async def _written(service: Department, count: int) -> int:
+async def _written(department: Department, count: int) -> int:
     """Certified records; the height of the last."""
     height = 0
     for number in range(count):
         offer = DatasetOffer(f"homes-{number}", "internal", "open", False)
         draft = UnsignedRecord(DRAFT.kind, offer, STEWARD.name, document=DOCUMENT)
-        raw = service.author.build(draft).to_bytes()
-        outcome = await service.node.submit(raw, wait="certified", timeout_s=20)
+        raw = department.signer.build(draft).to_bytes()
+        outcome = await department.node.submit(raw, wait="certified", timeout_s=20)
         assert isinstance(outcome, ports.Accepted), outcome
         height = outcome.height
     return height
@@ -41,19 +41,19 @@ async def _written(service: Department, count: int) -> int:
 async def _fetch(folder: Path) -> None:
     health, housing, tourism = found(folder, "health", "housing", "tourism")
     async with AsyncExitStack() as stack:
-        first = await stack.enter_async_context(running(load_config(health)))
-        second = await stack.enter_async_context(running(load_config(housing)))
+        first = await stack.enter_async_context(run_node(load_config(health)))
+        second = await stack.enter_async_context(run_node(load_config(housing)))
         known = [first.node.identity.node_id, second.node.identity.node_id]
         height = await _written(first, 12)
         lines = [f'"{node.hex()}" = "{NOBODY}"' for node in known]
         lines.append(f'"{"0" * 64}" = "{first.node.config.rpc.listen}"')
         with tourism.open("a", encoding="utf-8") as file:
             file.write("\n[peers]\n" + "\n".join(lines) + "\n")
-        away = await stack.enter_async_context(running(load_config(tourism)))
+        away = await stack.enter_async_context(run_node(load_config(tourism)))
         async with asyncio.timeout(20):
             while away.node.events.certified_height < height:
                 await asyncio.sleep(0.01)
-        assert away.node.standing is ReplicaStatus.ASKING
+        assert away.node.standing is ReplicaStatus.CHECKING
         assert away.node.replica.raft.term == 0
         assert await _asked_for_what_is_not_there(first, second) == {"busy", "malformed-request"}
 
@@ -78,10 +78,10 @@ def test_a_node_that_reaches_no_voter_it_knows_fetches_blocks_and_promises_nothi
 
 
 async def _remedy_without_known_nodes(config: Path) -> str:
-    async with running(load_config(config)) as service:
-        for peer in nodes(service.node.executed_view()):
-            service.node.watch.unreached[peer] = OTHER_KEY
-        obstacle = service.health.obstacle()
+    async with run_node(load_config(config)) as department:
+        for peer in get_active_nodes(department.node.executed_view()):
+            department.node.watch.unreached[peer] = OTHER_KEY
+        obstacle = department.health.obstacle()
         assert obstacle is not None and "has to be admitted" in obstacle.text
         return obstacle.remedy
 

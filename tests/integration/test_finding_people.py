@@ -21,22 +21,22 @@ from support.canaries import located, needles, written
 
 from audit.usage_index import OpenedTags
 from contracts.exchanges import Receipt, Role, commitment
-from contracts.grants import tags_key
-from contracts.subjects import proved_tag
-from contracts.usage_index import newest_index
+from contracts.grants import get_subject_tag_key
+from contracts.subjects import verify_tag_proof
+from contracts.usage_index import get_latest_index
 from integration.test_curious_portals import access_of
 from integration.test_gateway import PURPOSE, Pair, run
 from integration.test_indexing import EVE, EVERY_SECOND, asked, published
 from integration.test_people import ADA, CLEO, granted, look, only_when_asked, opened, use
 from ledger.codec import encode
 from ledger.vrf import PROOF_BYTES, VrfKey
-from node.exchange.consumer import DataRequest, query_bytes
+from node.exchange.consumer import DataRequest, encode_query
 from node.exchange.errors import ExchangeRefused
 from node.exchange.vault import ConsumerEntry, ProviderEntry
 from node.http.routes import my_data
 from node.peers.rpc import RpcError
 from node.privacy.usage_index import UsageIndexer
-from node.server.source_monitor import faults_of, offered_fields
+from node.server.source_monitor import check_source, published_fields
 from node.storage.leveldb import LevelStore
 from node.system.threads import in_thread
 from node.tasks.department import Department
@@ -73,7 +73,7 @@ def known_to_all(store: LevelStore) -> set[bytes]:
 def guesses(person: str, ledger_id: bytes, public: Collection[bytes]) -> Iterator[bytes]:
     """All that the enemy can compute of a person's identifier and public values."""
     name = person.encode()
-    query = query_bytes({"where": {"id_number": person}})
+    query = encode_query({"where": {"id_number": person}})
     blinded: tuple[tuple[Role, bytes], ...] = (
         ("subject", name),
         ("request", encode((("name",), query))),
@@ -105,7 +105,7 @@ def test_a_member_with_a_list_of_all_identifiers_finds_nobody(
         where = {"where": {"id_number": ADA}}
         again = DataRequest(pair.grant_id, PURPOSE, CASE, where, None, "app", OFFICIAL)
         for _ in range(2):
-            (await pair.consumer.retries.exchange(again, CASE, timeout_s=10.0)).close()
+            (await pair.consumer.idempotent_exchanges.exchange(again, CASE, timeout_s=10.0)).close()
         for people_asked in ([ADA, CLEO], [CLEO, ADA]):
             (await pair.exchange({"id_number": {"in": people_asked}})).close()
         other = DataRequest(pair.grant_id, "dpv:Marketing", CASE, where, None, "app")
@@ -141,19 +141,21 @@ def test_a_member_with_a_list_of_all_identifiers_finds_nobody(
     assert located(written(tmp_path / "tax-office"), with_help)[1], "a secret of the consumer helps"
 
 
-def opened_to(service: Department, receipts: list[Receipt]) -> list[OpenedTags | None]:
+def opened_to(department: Department, receipts: list[Receipt]) -> list[OpenedTags | None]:
     """The tags that a provider shows to a department that counts its index. Blocks."""
-    return service.indexing._opened("registry", service.node.ledger_id, receipts)
+    return department.usage_indexer._collect_openings(
+        "registry", department.node.ledger_id, receipts
+    )
 
 
-def tags_known_to(service: Department, grant_id: bytes) -> set[bytes]:
+def tags_known_to(department: Department, grant_id: bytes) -> set[bytes]:
     """The tags that a consumer can put to the people for whom it has asked."""
-    key, found = tags_key(service.node.view(), grant_id, 1), set()
-    for _, entry in service.vault.exchanges():
+    key, found = get_subject_tag_key(department.node.view(), grant_id, 1), set()
+    for _, entry in department.vault.exchanges():
         if isinstance(entry, ConsumerEntry) and entry.grant_id == grant_id and entry.tag_proofs:
             assert key is not None and len(entry.tag_proofs) == PROOF_BYTES
             for person in (ADA, CLEO):
-                found.add(proved_tag(key, grant_id, person, entry.tag_proofs))
+                found.add(verify_tag_proof(key, grant_id, person, entry.tag_proofs))
     return {each for each in found if each is not None}
 
 
@@ -174,20 +176,20 @@ def test_a_department_that_counts_recognizes_only_those_for_whom_it_asked_itself
             await use(pair, person, case="desk")
         receipts = pair.receipts()
         kept: dict[bytes, OpenedTags | None] = {}
-        honest = UsageIndexer._opened
+        honest = UsageIndexer._collect_openings
 
         def keeping(self: UsageIndexer, provider: str, *about: Any) -> list[OpenedTags | None]:
             shown = honest(self, provider, *about)
-            if self is office.indexing:
+            if self is office.usage_indexer:
                 kept.update(zip([each.exchange_id for each in about[1]], shown, strict=True))
             return shown
 
-        monkeypatch.setattr(UsageIndexer, "_opened", keeping)
+        monkeypatch.setattr(UsageIndexer, "_collect_openings", keeping)
         await published(pair)
         while not kept:
             await asked(pair, EVE)  # makes the block that draws who counts
-            await office.indexing.look()
-        known = newest_index(office.node.view(), "registry")
+            await office.usage_indexer.poll()
+        known = get_latest_index(office.node.view(), "registry")
         assert known is not None and known.confirmed == ("tax-office",)
         own = tags_known_to(office, taxed.grant_id)
         assert len(own) == 1
@@ -196,10 +198,10 @@ def test_a_department_that_counts_recognizes_only_those_for_whom_it_asked_itself
         recognized = [bool(own & set(each.tags)) for each in shown if each is not None]
         assert recognized == [True, False, False], "under another grant she has another tag"
         async for _ in pair.provider.node.events.heights(-1, certified=True):
-            newest = newest_index(pair.provider.node.view(), "registry")
+            newest = get_latest_index(pair.provider.node.view(), "registry")
             if newest is not None and newest.confirmed:
                 break
-        with pytest.raises(RpcError, match="not-your-turn"):
+        with pytest.raises(RpcError, match="not-the-recounter"):
             await in_thread(opened_to, pair.consumer, receipts)
 
     run(tmp_path, scene, settings=EVERY_SECOND, others=("tax-office",))
@@ -216,18 +218,18 @@ def test_a_look_tells_nobody_who_a_nameless_row_was_about_nor_how_much_was_seen(
         nameless, *named = [each.exchange_id for each in pair.receipts()]
         await published(pair)
         asked: list[bytes] = []
-        honest = my_data._told
+        honest = my_data._fetch_consumer_details
 
-        async def told(service: Department, sign_in: str, consumer: str, wanted: Any) -> Any:
+        async def told(department: Department, sign_in: str, consumer: str, wanted: Any) -> Any:
             asked.extend(wanted)
-            return await honest(service, sign_in, consumer, wanted)
+            return await honest(department, sign_in, consumer, wanted)
 
-        monkeypatch.setattr(my_data, "_told", told)
+        monkeypatch.setattr(my_data, "_fetch_consumer_details", told)
         shown = await look(pair, id_tokens.token(ADA))
-        in_list = {receipt.exchange_id for each in shown.uses for receipt in each.receipts}
+        in_list = {receipt.exchange_id for each in shown.entries for receipt in each.receipts}
         assert nameless.hex() in in_list
         assert sorted(asked) == sorted(named)
-        assert (await look(pair, id_tokens.token("SYN-9999"))).uses == []
+        assert (await look(pair, id_tokens.token("SYN-9999"))).entries == []
         much, nothing = pair.receipts()[-2:]
         sizes = [(each.rows, each.size_bytes, each.subjects) for each in (much, nothing)]
         assert sizes == [(10, 50_000, 10)] * 2
@@ -252,7 +254,7 @@ def test_deferred_uses_leave_nothing_in_the_index_and_nothing_to_those_who_count
         assert index.index.unopened == 0
         entry = pair.provider.vault.get(secret.exchange_id)
         assert isinstance(entry, ProviderEntry) and len(entry.subject_tags) == 1
-        store = pair.provider.indexing._store("registry")
+        store = pair.provider.usage_indexer._open_store("registry")
         content = b"".join(b"".join(each) for each in store.scan(b""))
         assert pair.grant_id in content
         assert deferred not in content and entry.subject_tags[0] not in content
@@ -269,15 +271,15 @@ def test_a_row_that_breaks_its_description_is_named_in_no_log_and_no_alarm(tmp_p
             database.execute("UPDATE residents SET registered = 'often' WHERE id_number = ?", [ADA])
 
     async def scene(pair: Pair) -> None:
-        assert await pair.refused({"id_number": ADA}) == "source-misbehaved"
+        assert await pair.refused({"id_number": ADA}) == "source-invalid-data"
         await pair.until_void()
         source = pair.provider.sources.for_dataset("residents")
         assert source is not None
-        fields = offered_fields(pair.provider.node.view(), "registry", "residents")
-        [alarm] = await in_thread(faults_of, "residents", source, fields)
+        fields = published_fields(pair.provider.node.view(), "registry", "residents")
+        [alarm] = await in_thread(check_source, "residents", source, fields)
         assert "registered" in str(alarm) and ADA not in str(alarm)
 
     with structlog.testing.capture_logs() as lines:
         run(tmp_path, scene, prepare=broken)
-    [line] = [each for each in lines if each["event"] == "source misbehaved"]
+    [line] = [each for each in lines if each["event"] == "source returned invalid data"]
     assert "registered" in line["error"] and ADA not in repr(lines)

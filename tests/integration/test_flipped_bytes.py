@@ -9,8 +9,8 @@ from support.factories import Consortium
 from support.leveldb_ledger import record_ledger
 
 from audit.sources.directory import DirectorySource
-from audit.sources.leveldb_files import live_logs, read_live
-from audit.verify.verifier import Report, Unreadable, Verifier
+from audit.sources.leveldb_files import live_logs, read_live_files
+from audit.verify.verifier import Report, SourceUnreadable, Verifier
 
 POSITIONS = 200
 
@@ -37,7 +37,7 @@ def test_an_untouched_store_holds(ledger: tuple[Path, Consortium]) -> None:
 
 def uncovered(folder: Path) -> list[tuple[str, str]]:
     """List files whose bytes nothing checks, each with the reason why that does not matter."""
-    live = read_live(folder)
+    live = read_live_files(folder)
     names = {f"{number:06d}.ldb" for number in live.tables}
     names |= {f"{number:06d}.sst" for number in live.tables}
     names |= {path.name for path in live_logs(folder, live)}
@@ -100,8 +100,8 @@ def test_every_changed_byte_is_found_and_its_place_named(
 def found_places(folder: Path, consortium: Consortium) -> list[str]:
     """Where the auditor finds something; what it cannot even open is found as a whole."""
     try:
-        return [finding.place for finding in verify(folder, consortium).findings]
-    except Unreadable as error:
+        return [finding.location for finding in verify(folder, consortium).findings]
+    except SourceUnreadable as error:
         return [str(error)]
 
 

@@ -23,7 +23,7 @@ from contracts.exchanges import (
     Void,
     parse_item,
 )
-from contracts.grants import GrantDecision, grant
+from contracts.grants import GrantDecision, get_grant
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.blocks import parse_any_leaf
@@ -32,7 +32,7 @@ from ledger.genesis import Setting
 from ledger.records import RecordLeaf, assemble_record, parse_leaf
 from ledger.statements import exchange_request_statement
 from ledger.types import LeafIndex
-from node.admin.dev import _found, _put, _sample
+from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
 from node.credentials.record_signer import UnsignedRecord
 from node.credentials.tokens import Token
@@ -42,16 +42,16 @@ from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
 from node.exchange.provider import Provider
 from node.exchange.response_builder import NO_SUBJECTS
-from node.exchange.spool import ReleaseHead, Resume
+from node.exchange.spool import ReleaseHeader, Resume
 from node.exchange.subject_tags import TagKeys
-from node.exchange.vault import Unfinished
+from node.exchange.vault import UnfinishedExchange
 from node.http.problems import Problem
-from node.http.submit import ended_by, stopping, take_record
+from node.http.submit import block_releases, stopped_grant_id, submit_signed
 from node.peers.frames import Request
 from node.peers.rpc import Part, RpcError, RpcServer
 from node.replica.ports import Rejected
 from node.runtime.node import OutcomeUnknown
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.department import Department
 
 PURPOSE = "dpv:ResearchAndDevelopment"
@@ -79,10 +79,10 @@ class Pair:
     def asked(self) -> ExchangeRequest:
         """Make the consumer's request for all rows, without sending it."""
         consumer = self.consumer
-        known = grant(consumer.node.view(), self.grant_id)
+        known = get_grant(consumer.node.view(), self.grant_id)
         assert known is not None
         wanted = DataRequest(self.grant_id, PURPOSE, "case", {"all": True}, None, "tester")
-        return consumer.consumer._attempt(wanted, known, repeatable=False).asked
+        return consumer.consumer._create_attempt(wanted, known, repeatable=False).request
 
     async def refused(self, where: dict[str, Any], *, timeout_s: float = 10.0) -> str:
         with pytest.raises(ExchangeRefused) as refused:
@@ -137,10 +137,10 @@ def run(
     async def play() -> None:
         async with asyncio.timeout(60), AsyncExitStack() as stack:
             services = [
-                await stack.enter_async_context(running(load_config(folder / name / "node.toml")))
+                await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
                 for name in names
             ]
-            grant_id = bytes.fromhex(await _sample(services[:2]))
+            grant_id = bytes.fromhex(await _set_up_sample_grant(services[:2]))
             try:
                 await scene(Pair(services[0], services[1], grant_id, *services[2:]))
             finally:  # while all can still certify what waits; else a failed test would take long
@@ -150,7 +150,7 @@ def run(
     agreed = sorted(
         (*settings, Setting("release-window-ms", window_ms)), key=lambda each: each.name
     )
-    _found(folder, names, f"127.0.0.1:{port}", settings=tuple(agreed))
+    _create_consortium(folder, names, f"127.0.0.1:{port}", settings=tuple(agreed))
     if prepare is not None:
         prepare(folder)
     event_loop.run(play())
@@ -160,9 +160,9 @@ def test_an_exchange_is_receipted_checked_and_acknowledged(tmp_path: Path) -> No
     async def scene(pair: Pair) -> None:
         received = await pair.exchange({"id_number": "SYN-0001"})
         with closing(received):
-            assert received.answer().rows == (("SYN-0001", "Ada Example", True),)
+            assert received.read_chunk().rows == (("SYN-0001", "Ada Example", True),)
         async for _ in pair.consumer.node.events.heights(-1, certified=True):
-            known = grant(pair.consumer.node.view(), pair.grant_id)
+            known = get_grant(pair.consumer.node.view(), pair.grant_id)
             assert known is not None
             if known.acknowledged == 1:
                 assert (known.exchanges, known.rows, known.voided) == (1, 10, 0)
@@ -202,8 +202,8 @@ def test_a_refusal_reaches_the_app_although_its_vault_cannot_be_read(
         def unread(_: bytes) -> bool:
             raise Unavailable("the disk is gone")
 
-        await _put(pair.provider, "grant.revoke", GrantDecision(pair.grant_id, "over"), None)
-        monkeypatch.setattr(pair.consumer.vault, "holds", unread)
+        await _submit(pair.provider, "grant.revoke", GrantDecision(pair.grant_id, "over"), None)
+        monkeypatch.setattr(pair.consumer.vault, "has_entry", unread)
         assert await pair.refused({"id_number": "SYN-0001"}) == "grant-revoked"
 
     run(tmp_path, scene)
@@ -235,13 +235,13 @@ def test_a_provider_cannot_hand_over_without_a_certified_receipt(
 
         async def serve(sender: bytes, body: bytes) -> AsyncIterator[bytes]:
             _, asked = provider._authorizer.parse(sender, body)
-            known = grant(pair.provider.node.view(), asked.grant_id)
+            known = get_grant(pair.provider.node.view(), asked.grant_id)
             assert known is not None
-            prepared = await provider._preparer.prepare(asked, known)
+            prepared = await provider._builder.prepare(asked, known)
             hashes, content = tuple(prepared.result.hashes), prepared.result.chunk(0)
             prepared.result.discard()
             yield encode(
-                ReleaseHead(bytes(32), encode(prepared.receipt), prepared.blinding, hashes, None)
+                ReleaseHeader(bytes(32), encode(prepared.receipt), prepared.blinding, hashes, None)
             )
             yield content
 
@@ -259,7 +259,7 @@ def test_nothing_goes_out_after_the_release_window_and_the_receipt_is_void(
     async def scene(pair: Pair) -> None:
         times = iter([0.0])
         monkeypatch.setattr(pair.provider.provider._clock, "monotonic_s", lambda: next(times, 11.0))
-        assert await pair.refused({"id_number": "SYN-0001"}) == "release-window-over"
+        assert await pair.refused({"id_number": "SYN-0001"}) == "release-window-expired"
         void = await pair.until_void()
         assert void.delivered_bytes == 0 and "window" in void.reason
 
@@ -284,7 +284,7 @@ def test_a_void_that_the_ledger_cannot_take_yet_comes_later(
         monkeypatch.setattr(provider._voids._batcher, "add", refusing_once)
         times = iter([0.0])
         monkeypatch.setattr(provider._clock, "monotonic_s", lambda: next(times, 11.0))
-        assert await pair.refused({"id_number": "SYN-0001"}) == "release-window-over"
+        assert await pair.refused({"id_number": "SYN-0001"}) == "release-window-expired"
         await pair.until_void()
         assert refused.done()
 
@@ -295,7 +295,7 @@ def test_a_void_that_the_ledger_cannot_take_yet_comes_later(
 def test_a_receipt_that_is_certified_only_after_a_restart_is_void(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         provider, view = pair.provider.provider, pair.provider.node.view()
-        known = grant(view, pair.grant_id)
+        known = get_grant(view, pair.grant_id)
         assert known is not None
         receipt = Receipt(
             exchange_id=bytes([7] * 32),
@@ -308,14 +308,16 @@ def test_a_receipt_that_is_certified_only_after_a_restart_is_void(tmp_path: Path
             subjects_root=NO_SUBJECTS,
         )
         height = pair.provider.node.events.height
-        provider._voids._unfinished = {receipt.exchange_id: Unfinished(pair.grant_id, height)}
+        provider._voids._unfinished = {
+            receipt.exchange_id: UnfinishedExchange(pair.grant_id, height)
+        }
         provider.recover()
         await asyncio.sleep(0)
-        key = await provider.tag_keys.of(known)
+        key = await provider.tag_keys.get_or_create(known)
         terms = (known.version, known.request.purpose, known.request.legal_basis)
         right = ReceiptTerms(*terms, subjects_epoch=key.epoch)
         await provider._certifier._batcher.add(
-            pair.grant_id, encode(receipt), rows=1, size_bytes=1, right=right
+            pair.grant_id, encode(receipt), rows=1, size_bytes=1, terms=right
         )
         void = await pair.until_void()
         assert (void.exchange_id, void.delivered_bytes) == (receipt.exchange_id, 0)
@@ -330,29 +332,29 @@ def test_a_suspension_whose_record_expires_stops_exchanges_until_the_ledger_has_
     monkeypatch.setattr("node.exchange.revocations.RETRY_S", 0.01)
 
     async def scene(pair: Pair) -> None:
-        service, grant_id = pair.provider, pair.grant_id
-        endings = service.provider.revocations.pending
+        department, grant_id = pair.provider, pair.grant_id
+        endings = department.provider.revocations.pending
 
         body = GrantDecision(grant_id, "a question")
-        record = service.author.build(UnsignedRecord("grant.suspend", body, "a person"))
-        async with stopping(service, grant_id, record):
+        record = department.signer.build(UnsignedRecord("grant.suspend", body, "a person"))
+        async with block_releases(department, grant_id, record):
             assert endings.is_pending(grant_id)
         assert not endings.is_pending(grant_id)
         header = msgspec.structs.replace(record.header, created_ms=1, valid_until_ms=2)
         unsigned = assemble_record(header, bytes(64), attached=None)
-        signature = service.node.identity.sign_record(unsigned.statement())
+        signature = department.node.identity.sign_record(unsigned.statement())
         with pytest.raises(asyncio.CancelledError):
-            async with stopping(
-                service, grant_id, assemble_record(header, signature, attached=None)
+            async with block_releases(
+                department, grant_id, assemble_record(header, signature, attached=None)
             ):
                 raise asyncio.CancelledError
         while endings.is_pending(grant_id):
             await asyncio.sleep(0)
-        known = grant(service.node.view(), grant_id)
+        known = get_grant(department.node.view(), grant_id)
         assert known is not None and known.status == "suspended"
-        await _put(service, "grant.resume", body, None)
+        await _submit(department, "grant.resume", body, None)
         with closing(await pair.exchange({"id_number": "SYN-0001"})) as received:
-            assert received.answer().rows
+            assert received.read_chunk().rows
 
     run(tmp_path, scene)
 
@@ -364,33 +366,35 @@ def test_a_restart_during_an_outage_forgets_no_revocation(
         return OutcomeUnknown(bytes(32))
 
     async def scene(pair: Pair) -> None:
-        service, grant_id = pair.provider, pair.grant_id
+        department, grant_id = pair.provider, pair.grant_id
         body = GrantDecision(grant_id, "over")
         with monkeypatch.context() as patched:
-            patched.setattr(service.author, "_ledger_id", bytes(32))  # another one continues it
-            record = service.author.build(UnsignedRecord("grant.revoke", body, "a person"))
-            patched.setattr(service.node, "submit", lost)
+            patched.setattr(department.signer, "_ledger_id", bytes(32))  # another one continues it
+            record = department.signer.build(UnsignedRecord("grant.revoke", body, "a person"))
+            patched.setattr(department.node, "submit", lost)
             with pytest.raises(Problem):
-                async with stopping(service, grant_id, record):
+                async with block_releases(department, grant_id, record):
                     raise Problem("unknown-outcome", "")
-            await service.provider.stop()
+            await department.provider.stop()
         again = Provider(
-            node=service.node,
-            author=service.author,
-            sources=service.sources,
-            vault=service.vault,
-            spool=service.provider._preparer._spool,
-            tag_keys=TagKeys(node=service.node, author=service.author, vault=service.vault),
-            access_log=service.access_log,
+            node=department.node,
+            author=department.signer,
+            sources=department.sources,
+            vault=department.vault,
+            spool=department.provider._builder._spool,
+            tag_keys=TagKeys(
+                node=department.node, author=department.signer, vault=department.vault
+            ),
+            access_log=department.access_log,
         )
         assert again.revocations.pending.is_pending(grant_id)
         again.recover()
         while again.revocations.pending.is_pending(grant_id):
             await asyncio.sleep(0)
-        known = grant(service.node.view(), grant_id)
+        known = get_grant(department.node.view(), grant_id)
         assert known is not None and known.status == "revoked"
         await again.stop()
-        assert not service.vault.endings()
+        assert not department.vault.pending_revocations()
 
     run(tmp_path, scene)
 
@@ -404,7 +408,7 @@ def test_members_cannot_tell_one_answer_about_a_person_from_another(tmp_path: Pa
         rows = []
         for who in (*asked, two):
             with closing(await pair.exchange({"id_number": who})) as received:
-                rows.append(len(received.answer().rows))
+                rows.append(len(received.read_chunk().rows))
         assert rows == [1, 1, 1, 0, 2]
         receipts = pair.receipts()
         assert {(each.rows, each.size_bytes, each.subjects) for each in receipts} == {
@@ -535,9 +539,9 @@ def test_a_consumer_that_gives_up_can_still_open_the_receipt(
             await asyncio.wait([asking])
             assert asking.cancelled() or isinstance(asking.exception(), ExchangeRefused)
         void = await pair.until_void()
-        [(exchange_id, kept)] = pair.consumer.vault.requested("case", "case")
+        [(exchange_id, kept)] = pair.consumer.vault.find_requests("case", "case")
         assert exchange_id == void.exchange_id
-        code = "given-up" if is_cancelled else "provider-unavailable"
+        code = "cancelled" if is_cancelled else "provider-unavailable"
         assert kept.failed is not None and kept.failed.code == code
 
     run(tmp_path, scene, window_ms=1_000)
@@ -605,7 +609,7 @@ def test_an_outage_fills_the_consumers_places_and_nothing_else(
         now_s = 3_600.0
         is_over.set()
         void = await pair.until_void()
-        assert (void.delivered_bytes, void.reason) == (0, "release-window-over")
+        assert (void.delivered_bytes, void.reason) == (0, "release-window-expired")
         assert len(pair.receipts()) == 2 and not provider.in_flight
 
     run(tmp_path, scene)
@@ -618,24 +622,24 @@ def test_a_read_that_outlives_its_time_counts_no_person(
     async def scene(pair: Pair) -> None:
         provider, vault = pair.provider.provider, pair.provider.vault
         go_on, ended = threading.Event(), threading.Event()
-        pack = provider._preparer._pack
+        pack = provider._builder._run_job
 
         def late(*given: Any) -> Any:
-            given[3].began_s = time.monotonic()
+            given[3].started_s = time.monotonic()
             go_on.wait()
             try:
                 return pack(*given)
             finally:
                 ended.set()
 
-        monkeypatch.setattr(provider._preparer, "_pack", late)
+        monkeypatch.setattr(provider._builder, "_run_job", late)
         assert await pair.refused({"id_number": "SYN-0001"}) == "source-unavailable"
         go_on.set()
         await asyncio.to_thread(ended.wait)
-        known = grant(pair.provider.node.view(), pair.grant_id)
+        known = get_grant(pair.provider.node.view(), pair.grant_id)
         assert known is not None
-        key = await provider.tag_keys.of(known)
-        assert vault.tag_proof(key.prover.public_key, "SYN-0001") is None
+        key = await provider.tag_keys.get_or_create(known)
+        assert vault.get_tag_proof(key.prover.public_key, "SYN-0001") is None
 
     run(tmp_path, scene)
 
@@ -647,7 +651,7 @@ def test_a_revocation_stops_exchanges_only_if_the_ledger_would_accept_it(tmp_pat
         """Whether exchanges were stopped while the record was under way, and what became of it."""
         stopped, app = False, Token("an app", "app", "", expires_at_ms=2**62)
         taking = asyncio.ensure_future(
-            take_record(pair.provider, raw, app, wait="committed", dry_run=False)
+            submit_signed(pair.provider, raw, app, wait="committed", dry_run=False)
         )
         while not taking.done():
             stopped |= pair.provider.provider.revocations.pending.is_pending(pair.grant_id)
@@ -661,7 +665,7 @@ def test_a_revocation_stops_exchanges_only_if_the_ledger_would_accept_it(tmp_pat
     async def scene(pair: Pair) -> None:
         body = GrantDecision(pair.grant_id, "over")
         draft = UnsignedRecord(kind="grant.revoke", body=body, actor="a person")
-        record = pair.provider.author.build(draft)
+        record = pair.provider.signer.build(draft)
         forged = assemble_record(record.header, bytes(64), attached=None)
         assert await stopped_by(pair, forged.to_bytes()) == (False, "bad-signature")
         identity = pair.provider.node.identity
@@ -677,12 +681,12 @@ def test_a_revocation_stops_exchanges_only_if_the_ledger_would_accept_it(tmp_pat
 def test_whatever_ends_a_grant_stops_its_exchanges_as_it_is_submitted() -> None:
     grant_id = bytes([7] * 32)
     for kind in ("grant.revoke", "grant.suspend"):
-        assert ended_by(kind, GrantDecision(grant_id, "over")) == grant_id
-    assert ended_by("grant.resume", GrantDecision(grant_id, "again")) is None
+        assert stopped_grant_id(kind, GrantDecision(grant_id, "over")) == grant_id
+    assert stopped_grant_id("grant.resume", GrantDecision(grant_id, "again")) is None
     review = EmergencyReview(grant_id, "unjustified", "nothing was found")
-    assert ended_by("emergency.review", review) == grant_id
+    assert stopped_grant_id("emergency.review", review) == grant_id
     justified = EmergencyReview(grant_id, "justified", "a flood")
-    assert ended_by("emergency.review", justified) is None
+    assert stopped_grant_id("emergency.review", justified) is None
 
 
 def test_a_revocation_stops_a_release_between_two_chunks(
@@ -711,7 +715,7 @@ def test_a_revocation_stops_a_release_between_two_chunks(
         assert 0 < void.delivered_bytes < ROWS * 60 and void.reason == "grant-revoked"
         assert await pair.refused({"id_number": "SYN-0001"}) == "grant-revoked"
         async for _ in pair.provider.node.events.heights(-1, certified=True):
-            known = grant(pair.provider.node.view(), pair.grant_id)
+            known = get_grant(pair.provider.node.view(), pair.grant_id)
             assert known is not None
             if known.denied:
                 return
@@ -726,7 +730,7 @@ def test_a_whole_register_goes_out_only_if_the_query_says_so(tmp_path: Path) -> 
             with pytest.raises(ExchangeRefused, match='"all": true'):
                 await pair.consumer.consumer.exchange(wanted, timeout_s=10)
         with closing(await pair.exchange({})) as received:
-            assert len(received.answer().rows) == 3
+            assert len(received.read_chunk().rows) == 3
 
     run(tmp_path, scene)
 
@@ -737,7 +741,7 @@ def test_windows_with_a_limit_say_where_the_next_begins_while_rows_remain(tmp_pa
         following: list[int | None] = []
         while offset is not None:
             with closing(await pair.exchange({}, limit=1, offset=offset)) as received:
-                found += [row[0] for row in received.answer().rows]
+                found += [row[0] for row in received.read_chunk().rows]
                 following.append(offset := received.next_offset)
         assert found == ["SYN-0001", "SYN-0002", "SYN-0003"] and following == [1, 2, None]
         with closing(await pair.exchange({}, limit=1)) as received:

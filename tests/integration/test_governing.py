@@ -163,7 +163,7 @@ def test_a_record_key_is_rotated_with_an_overlap(cluster: Cluster) -> None:
     housing.start()
     cluster.wait_ready(housing)
     housing.client("steward").post("/v1/datasets", offer("new-key"))
-    with pytest.raises(DemoFailed, match="own-key"):
+    with pytest.raises(DemoFailed, match="key-in-use"):
         concordat(housing, "revoke-key", new, "--reason", "the wrong one")
     assert "certified" in concordat(housing, "revoke-key", old, "--reason", "rotated")
     [keys] = [
@@ -184,7 +184,7 @@ def test_a_recovery_replaces_all_record_keys(tmp_path: Path) -> None:
         made.start()
         housing, health = made["housing"], made["health"]
         config = ("--config", str(housing.folder / "node.toml"))
-        paper = recovery_of("housing").for_paper()
+        paper = recovery_of("housing").format_for_paper()
         run(program("concordat-node", "record-key", "new", "--recover", *config), text=paper)
         file = housing.folder / "record-key.json"
         assert "certified" in concordat(health, "recover-key", str(file))

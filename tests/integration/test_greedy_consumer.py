@@ -11,20 +11,22 @@ import pytest
 from demo.cluster import free_ports
 from support import event_loop
 
-from contracts.grants import GrantApprove, grant
+from contracts.grants import GrantApprove, get_grant
 from integration.test_gateway import PURPOSE, Pair, run
 from integration.test_large import LONG_MS, ONE, fill, limit
 from ledger.genesis import Setting
-from node.admin.dev import _found, _put, _sample
+from node.admin.dev import _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
 from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.errors import ExchangeRefused
-from node.exchange.response_builder import SHORT_MAX
+from node.exchange.response_builder import SHORT_QUERY_SUBJECTS_MAX
 from node.exchange.source_pool import THREADS_MAX
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.department import Department
 
-LONG_LIST = {"id_number": {"in": [f"SYN-{number:04}" for number in range(SHORT_MAX + 1)]}}
+LONG_LIST = {
+    "id_number": {"in": [f"SYN-{number:04}" for number in range(SHORT_QUERY_SUBJECTS_MAX + 1)]}
+}
 
 PLACES = 4
 NAMES = ("registry", "service-desk", "tax-office")
@@ -35,10 +37,10 @@ def test_a_consumer_that_never_reads_leaves_places_for_the_others(tmp_path: Path
     async def scene(
         provider: Department, greedy: Department, honest: Department, plain: bytes
     ) -> None:
-        known = grant(provider.node.view(), plain)
+        known = get_grant(provider.node.view(), plain)
         assert known is not None and greedy.node.network is not None
-        grant_id = await _put(honest, "grant.request", known.request, "request")
-        await _put(provider, "grant.approve", GrantApprove(grant_id), "another approval")
+        grant_id = await _submit(honest, "grant.request", known.request, "request")
+        await _submit(provider, "grant.approve", GrantApprove(grant_id), "another approval")
         line = await greedy.node.network.reach(provider.node.identity.node_id, timeout_s=30)
         line._writer.transport.pause_reading()  # type: ignore[attr-defined]
         wanted = DataRequest(plain, PURPOSE, "case", {"all": True}, None, "greedy")
@@ -47,7 +49,7 @@ def test_a_consumer_that_never_reads_leaves_places_for_the_others(tmp_path: Path
             for _ in range(2 * PLACES)
         ]
         async for _ in provider.node.events.heights(-1, certified=True):
-            known = grant(provider.node.view(), plain)
+            known = get_grant(provider.node.view(), plain)
             if known is not None and known.exchanges == PLACES // 2:
                 break
         one = DataRequest(
@@ -55,7 +57,7 @@ def test_a_consumer_that_never_reads_leaves_places_for_the_others(tmp_path: Path
         )
         for _ in range(3):
             with closing(await honest.consumer.exchange(one, timeout_s=30)) as received:
-                assert received.answer().rows == (("SYN-0001", "Ada Example", True),)
+                assert received.read_chunk().rows == (("SYN-0001", "Ada Example", True),)
         assert 0 < provider.provider.in_flight <= PLACES // 2, "those that nobody reads"
         line._writer.transport.resume_reading()  # type: ignore[attr-defined]
         for found in await asyncio.gather(*asking, return_exceptions=True):
@@ -67,15 +69,17 @@ def test_a_consumer_that_never_reads_leaves_places_for_the_others(tmp_path: Path
     async def play() -> None:
         async with asyncio.timeout(120), AsyncExitStack() as stack:
             services = [
-                await stack.enter_async_context(running(load_config(tmp_path / name / "node.toml")))
+                await stack.enter_async_context(
+                    run_node(load_config(tmp_path / name / "node.toml"))
+                )
                 for name in NAMES
             ]
-            plain = bytes.fromhex(await _sample(services[:2]))
+            plain = bytes.fromhex(await _set_up_sample_grant(services[:2]))
             await scene(*services, plain)
 
     port = free_ports(4)[0]
     settings = (Setting("release-window-ms", LONG_MS),)
-    _found(tmp_path, NAMES, f"127.0.0.1:{port}", settings=settings)
+    _create_consortium(tmp_path, NAMES, f"127.0.0.1:{port}", settings=settings)
     fill(tmp_path, rows=1_500, name_bytes=4_000)
     limit(tmp_path, exchanges_in_flight_max=PLACES, source_timeout_ms=60_000)
     event_loop.run(play())
@@ -84,16 +88,16 @@ def test_a_consumer_that_never_reads_leaves_places_for_the_others(tmp_path: Path
 @contextmanager
 def held(provider: Department) -> Iterator[None]:
     """Let no long list of people begin at a provider."""
-    preparer, go_on = provider.provider._preparer, threading.Event()
-    pack = preparer._pack
+    preparer, go_on = provider.provider._builder, threading.Event()
+    pack = preparer._run_job
 
     def late(*given: Any) -> Any:
-        if len(given[3].named) > SHORT_MAX:
+        if len(given[3].named) > SHORT_QUERY_SUBJECTS_MAX:
             go_on.wait()
         return pack(*given)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(preparer, "_pack", late)
+        patch.setattr(preparer, "_run_job", late)
         try:
             yield
         finally:
@@ -104,10 +108,10 @@ def test_a_person_does_not_wait_for_an_apps_long_lists(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         with held(pair.provider):
             lists = [asyncio.ensure_future(pair.exchange(LONG_LIST)) for _ in range(THREADS_MAX)]
-            while pair.provider.provider._preparer._long._consumers.used < THREADS_MAX // 2:
+            while pair.provider.provider._builder._long_pool._consumers.used < THREADS_MAX // 2:
                 await asyncio.sleep(0.01)
             with closing(await pair.exchange(ONE)) as received:
-                assert received.answer().rows
+                assert received.read_chunk().rows
         for received in await asyncio.gather(*lists):
             received.close()
 
@@ -116,8 +120,8 @@ def test_a_person_does_not_wait_for_an_apps_long_lists(tmp_path: Path) -> None:
 
 def test_a_source_that_hangs_is_blamed_also_by_the_queries_that_wait_for_it(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
-        preparer, go_on = pair.provider.provider._preparer, threading.Event()
-        read = preparer._read
+        preparer, go_on = pair.provider.provider._builder, threading.Event()
+        read = preparer._spool_rows
         errors = pair.provider.node.measures.source_errors.labels("residents")
 
         def hanging(*given: Any) -> Any:
@@ -125,7 +129,7 @@ def test_a_source_that_hangs_is_blamed_also_by_the_queries_that_wait_for_it(tmp_
             return read(*given)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(preparer, "_read", hanging)
+            patch.setattr(preparer, "_spool_rows", hanging)
             try:
                 codes = await asyncio.gather(*(pair.refused(ONE) for _ in range(THREADS_MAX)))
             finally:
@@ -141,16 +145,16 @@ def test_a_source_that_hangs_is_blamed_also_by_the_queries_that_wait_for_it(tmp_
 
 def test_a_query_that_begins_late_is_not_blamed_on_the_source(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
-        preparer, go_on = pair.provider.provider._preparer, threading.Event()
-        read = preparer._read
+        preparer, go_on = pair.provider.provider._builder, threading.Event()
+        read = preparer._spool_rows
 
         def begun_late(*given: Any) -> Any:
-            given[1].began_s += 60
+            given[1].started_s += 60
             go_on.wait()
             return read(*given)
 
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(preparer, "_read", begun_late)
+            patch.setattr(preparer, "_spool_rows", begun_late)
             try:
                 assert await pair.refused(ONE) == "busy"
             finally:

@@ -18,7 +18,7 @@ from faults.load import offer, wait_for
 from support.in_process_cluster import found_here
 from support.requirements import needs_device, needs_tool
 
-from node.http.problems import SAFE_HEADERS
+from node.http.problems import SECURITY_HEADERS
 from node.peers.tls import own_certificate
 
 DESCRIPTORS = 256
@@ -133,7 +133,7 @@ def test_every_answer_has_headers_that_keep_browsers_from_harm(
 ) -> None:
     with answer_to(request_, node) as answer:
         assert answer.status == status
-        for name, value in SAFE_HEADERS:
+        for name, value in SECURITY_HEADERS:
             assert answer.headers[name.decode()] == value.decode()
         assert answer.headers["Cache-Control"] == "no-store"
 
@@ -219,6 +219,6 @@ def test_a_signal_takes_a_renewed_certificate_and_what_is_broken_changes_nothing
         second = served(node)
         (node.folder / "apps.key").write_text("no key")
         node.process.send_signal(signal.SIGHUP)
-        wait_for(lambda: "not-reloaded" in log.read_text(), "the alarm")
+        wait_for(lambda: "reload-failed" in log.read_text(), "the alarm")
         assert served(node) == second
         assert re.search(r"apps.pem and .*apps.key PEM files that belong together", log.read_text())

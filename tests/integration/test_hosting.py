@@ -40,8 +40,8 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     try:
         found_here(made, seconds={SECOND: HOST})
         guests = [enrolled(made, name) for name in (PROVIDER, CONSUMER)]
-        lines = [f"{guest.name} = {json.dumps(f'guests/{guest.name}')}" for guest in guests]
-        add_to(made[SECOND].folder, "guests", *lines)
+        lines = [f"{guest.name} = {json.dumps(f'hosted/{guest.name}')}" for guest in guests]
+        add_to(made[SECOND].folder, "hosted_departments", *lines)
         for folder, name in ((guests[0].folder, "lines"), (made["health"].folder, "clinics")):
             serve_numbers(folder, name)
         made.start()
@@ -70,21 +70,21 @@ def own(cluster: Cluster, name: str) -> Path:
 def enrolled(cluster: Cluster, name: str) -> Department:
     """A guest's keys and enrolment, and its folder at the host."""
     host = cluster[SECOND]
-    own_folder, folder = own(cluster, name), host.folder / "guests" / name
+    own_folder, folder = own(cluster, name), host.folder / "hosted" / name
     instead = {"transport-keys": own_folder, "genesis.json": cluster.genesis, "transport": name}
     shown = run(page_command("concordat-node enrol transport-keys", instead))
     (own_folder / "paper").write_text(re.findall("recovery key: (.+)", shown)[0])
     file = own_folder / f"{name}.enrolment.json"
-    instead = {"transport.enrolment.json": file, "guests/transport": folder}
+    instead = {"transport.enrolment.json": file, "hosted/transport": folder}
     config = ("--config", str(host.folder / "node.toml"))
     said = run([*page_command("concordat-node host", instead), *config])
-    assert f"--host {HOST}" in said and "[guests]" in said
+    assert f"--host {HOST}" in said and "[hosted_departments]" in said
     made = Department(name, folder, host.http_port, host.rpc_port)
     tokens = Tokens(folder / "tokens.json")
     until_ms = time.time_ns() // 1_000_000 + DAY_MS
     for role in ROLES:
         made.tokens[role] = tokens.add(name=f"demo-{role}", role=role, expires_at_ms=until_ms)
-    instead = {"guests/transport/node.toml": folder / "node.toml"}
+    instead = {"hosted/transport/node.toml": folder / "node.toml"}
     made.tokens["app"] = run(page_command("concordat-node token add timetable", instead)).strip()
     return made
 
@@ -146,7 +146,7 @@ def granted(cluster: Cluster, provider: str, consumer: str, name: str) -> str:
     wait_for(lambda: is_there(offers, grant_id), "the request to come here")
     offers.post(f"/v1/grants/{grant_id}/approve")
     wait_for(
-        lambda: asks.get(f"/v1/grants/{grant_id}")["lets_through"], "the approval to come here"
+        lambda: asks.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the approval to come here"
     )
     return grant_id
 
@@ -241,7 +241,7 @@ def test_a_host_cannot_vote_for_its_guest_which_votes_with_its_own_key(cluster: 
     wanted = {"action": action, "reason": "slow clocks"}
     with pytest.raises(Failure) as refused:
         cluster[PROVIDER].client("delegate").post("/v1/proposals", wanted)
-    assert refused.value.code == "hosts-key"
+    assert refused.value.code == "host-key-not-allowed"
     change = ("propose", "change-setting", "record-skew-ms", "7000", "--reason", "slow clocks")
     proposal = json.loads(by_own_key(cluster, PROVIDER, *change, "--json"))["record_id"]
     keys = own(cluster, CONSUMER) / "keys"
@@ -272,7 +272,7 @@ def test_a_suspended_host_gets_no_data_as_its_guest(cluster: Cluster) -> None:
             return refused.code
 
     vote("suspend-department")
-    wait_for(lambda: answer() == "hosts-key", "the refusal")
+    wait_for(lambda: answer() == "host-key-not-allowed", "the refusal")
     vote("resume-department")
     wait_for(lambda: answer() == 3, "data")
 
@@ -299,18 +299,18 @@ def test_a_guests_folder_that_is_restored_signs_again_with_a_new_key(cluster: Cl
     run(program("concordat-node", "backup", str(backup), *config))
     host.stop()
     shutil.rmtree(folder)
-    instead = {"transport.backup": backup, "guests/transport": folder}
+    instead = {"transport.backup": backup, "hosted/transport": folder}
     restore = page_command("concordat-node restore transport.backup", instead)
-    said = run(restore, text=recovery_of(SECOND).for_paper())
-    assert f"record-key use --guest {CONSUMER}" in said
+    said = run(restore, text=recovery_of(SECOND).format_for_paper())
+    assert f"record-key use --hosted-department {CONSUMER}" in said
     host.start()
     cluster.wait_ready(host)
-    new = page_command("concordat-node record-key new --guest", {"transport": CONSUMER})
+    new = page_command("concordat-node record-key new --hosted-department", {"transport": CONSUMER})
     run([*new, "--config", str(host.folder / "node.toml")])
     by_own_key(cluster, CONSUMER, "add-key", str(folder / "record-key.json"))
     wait_for(lambda: settled(cluster), "the host to have the key")
     host.stop()
-    use = page_command("concordat-node record-key use --guest", {"transport": CONSUMER})
+    use = page_command("concordat-node record-key use --hosted-department", {"transport": CONSUMER})
     run([*use, "--config", str(host.folder / "node.toml")])
     host.start()
     cluster.wait_ready(host)
@@ -325,7 +325,7 @@ def test_a_guest_moves_to_a_node_of_its_own(cluster: Cluster) -> None:
     exchange_id = under_one_key(cluster, PROVIDER, to_guest)
     host.stop()
     path = host.folder / "node.toml"
-    path.write_text(path.read_text().replace(f'{PROVIDER} = "guests/{PROVIDER}"\n', ""))
+    path.write_text(path.read_text().replace(f'{PROVIDER} = "hosted/{PROVIDER}"\n', ""))
     http_port, rpc_port = cluster.spare_ports
     moved = Department(PROVIDER, cluster.folder / PROVIDER, http_port, rpc_port)
     guest.folder.rename(moved.folder)

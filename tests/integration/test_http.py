@@ -91,8 +91,8 @@ def test_without_a_token_only_health_and_readiness_answer(cluster: Cluster) -> N
     assert ask(node, "GET", "/readyz", role=None).json() == {
         "ready": True,
         "healthy": True,
-        "standing": "good",
-        "waits_for": None,
+        "replica_status": "active",
+        "not_ready_reason": None,
     }
     described = ask(node, "GET", "/v1/openapi.json").json()
     for path in [*described["paths"], "/v1/openapi.json"]:
@@ -127,12 +127,12 @@ def test_wrong_requests_name_their_fields(cluster: Cluster) -> None:
     node = cluster["housing"]
     wrong = offer("x") | {"colour": "red", "name": "Not A Name"}
     content = problem(ask(node, "POST", "/v1/datasets", json=wrong), "invalid-request")
-    assert {fault["field"] for fault in content["faults"]} == {"body.colour", "body.name"}
+    assert {fault["field"] for fault in content["errors"]} == {"body.colour", "body.name"}
     broken = {"content": b"{", "headers": {"Content-Type": "application/json"}}
     problem(ask(node, "POST", "/v1/datasets", **broken), "invalid-request")
     problem(ask(node, "GET", "/v1/nothing"), "not-found")
     assert "empty?" in problem(ask(node, "GET", "/v1/grants/"), "not-found")["detail"]
-    problem(ask(node, "DELETE", "/v1/datasets"), "wrong-method")
+    problem(ask(node, "DELETE", "/v1/datasets"), "method-not-allowed")
     problem(ask(node, "GET", "/v1/datasets?cursor=zz"), "invalid-request")
     problem(ask(node, "GET", "/v1/grants/" + "0" * 64), "not-found")
     problem(ask(node, "GET", "/v1/grants/" + "x" * 64), "invalid-request")
@@ -141,7 +141,7 @@ def test_wrong_requests_name_their_fields(cluster: Cluster) -> None:
         sent = {"content": large, "headers": AS_JSON.copy()}
         problem(ask(node, "POST", "/v1/datasets", **sent), "body-too-large")
     for body, why in (
-        (b'{"name": "a", "fields": [{"name": "b", "name": "c"}]}', "'name' twice"),
+        (b'{"name": "a", "fields": [{"name": "b", "name": "c"}]}', "repeats the member 'name'"),
         (b'{"name": "\xff"}', "not UTF-8"),
         (b'{"name": ' + b"1" * 5_000 + b"}", "too many digits"),
         (b"[" * 33 + b"1" + b"]" * 33, "nested too deeply"),
@@ -150,7 +150,7 @@ def test_wrong_requests_name_their_fields(cluster: Cluster) -> None:
         answer = ask(node, "POST", "/v1/datasets", content=body, headers=AS_JSON.copy())
         assert why in problem(answer, "invalid-request")["detail"]
     told = problem(ask(node, "GET", "/v1/grants?limit=1&limit=2"), "invalid-request")
-    assert told["faults"] == [{"field": "query.limit", "fault": "given 2 times"}]
+    assert told["errors"] == [{"field": "query.limit", "message": "given 2 times"}]
     form = {"Content-Type": "application/x-www-form-urlencoded"}
     plain = ask(node, "POST", "/v1/datasets", content=json.dumps(offer("x")), headers=form)
     assert "send Content-Type: application/json" in problem(plain, "invalid-request")["detail"]
@@ -166,16 +166,16 @@ def test_what_cannot_be_encoded_is_refused_where_it_stands(cluster: Cluster) -> 
     ):
         sent = {"content": json.dumps(body), "headers": AS_JSON.copy()}
         refused = ask(cluster["housing"], "POST", path, role=role, **sent)
-        assert len(problem(refused, "invalid-request")["faults"]) == count
+        assert len(problem(refused, "invalid-request")["errors"]) == count
 
 
 def test_a_filter_that_can_fit_nothing_is_refused(cluster: Cluster) -> None:
     wrong = {
-        "/v1/records?kind=grant.revoked": "known are consortium.propose, ",
-        "/v1/events?kind=nope": "known are consortium.propose, ",
-        "/v1/records?department=nope": "nope is no department",
-        "/v1/grants?provider=nope": "nope is no department",
-        "/v1/datasets?publisher=nope": "nope is no department",
+        "/v1/records?kind=grant.revoked": "expected one of consortium.propose, ",
+        "/v1/events?kind=nope": "expected one of consortium.propose, ",
+        "/v1/records?department=nope": "nope is not a department",
+        "/v1/grants?provider=nope": "nope is not a department",
+        "/v1/datasets?publisher=nope": "nope is not a department",
     }
     for path, said in wrong.items():
         refused = problem(ask(cluster["housing"], "GET", path), "invalid-request")
@@ -230,14 +230,14 @@ def test_an_idempotency_key_stands_for_one_record_also_after_a_restart(cluster: 
     again = ask(node, "POST", "/v1/datasets", json=offer("keyed"), headers=dict(key)).json()
     assert again["record_id"] == first["record_id"] and again["height"] == first["height"]
     other = ask(node, "POST", "/v1/datasets", json=offer("other"), headers=dict(key))
-    problem(other, "key-reused")
+    problem(other, "idempotency-key-reused")
     node.stop()
     node.start()
     cluster.wait_ready(node)
     later = ask(node, "POST", "/v1/datasets", json=offer("keyed"), headers=dict(key)).json()
     assert later["record_id"] == first["record_id"]
     other = ask(node, "POST", "/v1/datasets", json=offer("other"), headers=dict(key))
-    problem(other, "key-reused")
+    problem(other, "idempotency-key-reused")
 
 
 class Maker:
@@ -559,12 +559,12 @@ def test_a_steward_approves_a_part_and_the_consumer_sees_the_difference(cluster:
     ask(provider, "GET", f"/v1/grants/{grant_id}?consistent=true")  # until it knows the new version
     path = f"/v1/grants/{grant_id}/approve"
     wider = ask(provider, "POST", path, json={"limits": {"exchanges_max": 10}})
-    assert problem(wider, "refused")["code"] == "beyond-request"
+    assert problem(wider, "refused")["code"] == "exceeds-request"
     assert ask(provider, "POST", path, json={"limits": {"exchanges_max": 3}}).status_code == 200
     known = ask(consumer, "GET", f"/v1/grants/{grant_id}?consistent=true").json()
     assert (known["limits"]["exchanges_max"], known["limits"]["rows_max"]) == (3, 1_000)
-    assert known["wanted"]["limits"]["exchanges_max"] == 9
-    assert known["lets_through"]
+    assert known["original_request"]["limits"]["exchanges_max"] == 9
+    assert known["allows_exchange"]
 
 
 def test_deciders_move_the_day_from_which_persons_see_a_deferred_grant(cluster: Cluster) -> None:
@@ -601,9 +601,9 @@ def test_what_waits_for_a_department_is_listed_for_it(cluster: Cluster) -> None:
     provider, consumer = cluster["health"], cluster["housing"]
 
     def waiting(department: Department) -> dict[str, Any]:
-        path = "/v1/grants?waits_for=me&consistent=true"
+        path = "/v1/grants?awaiting=me&consistent=true"
         items = ask(department, "GET", path).json()["items"]
-        return {item["grant_id"]: item["turn"]["action"] for item in items}
+        return {item["grant_id"]: item["next_action"]["action"] for item in items}
 
     assert grant_id not in waiting(provider) | waiting(consumer)
     known = ask(consumer, "GET", f"/v1/grants/{grant_id}?consistent=true").json()

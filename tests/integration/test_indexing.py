@@ -15,9 +15,9 @@ from support.in_process_cluster import found_here
 from audit.proofs.check import check_proof
 from audit.usage_index import OpenedTags, due, extended, result, uses_of
 from contracts.exchanges import Receipt, subjects_root
-from contracts.grants import grant
+from contracts.grants import get_grant
 from contracts.subjects import subject_tag
-from contracts.usage_index import IndexState, newest_index
+from contracts.usage_index import IndexState, get_latest_index
 from integration.test_gateway import Pair, run
 from integration.test_subject_tags import asked_for, known_to
 from ledger.genesis import Setting
@@ -26,22 +26,22 @@ from node.exchange.vault import ProviderEntry
 from node.peers.rpc import Part, PeerUnavailable, RpcError
 from node.privacy import usage_index
 from node.privacy.usage_index import UsageIndexer
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.department import Department
 
 ADA, EVE = "SYN-0001", "SYN-0002"
-EVERY_SECOND = (Setting("index-every-ms", 1_000),)
+EVERY_SECOND = (Setting("index-interval-ms", 1_000),)
 
 
 @pytest.fixture(autouse=True)
 def only_when_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each node looks once as it begins. The tests say when it looks again."""
-    monkeypatch.setattr(usage_index, "LOOK_S", 3_600.0)
+    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
 
 
-def index_of(service: Department) -> IndexState | None:
+def index_of(department: Department) -> IndexState | None:
     """The provider's newest index, as a node has it."""
-    return newest_index(service.node.view(), "registry")
+    return get_latest_index(department.node.view(), "registry")
 
 
 async def asked(pair: Pair, person: str) -> None:
@@ -54,7 +54,7 @@ async def published(pair: Pair) -> IndexState:
     since_ms = pair.provider.node.ledger_clock.now_ms()
     while (known := index_of(pair.provider)) is None or known.index.until_ms <= since_ms:
         await asked(pair, EVE)
-        await pair.provider.indexing.look()
+        await pair.provider.usage_indexer.poll()
     return known
 
 
@@ -62,7 +62,7 @@ async def counted(pair: Pair) -> IndexState:
     """The provider's newest index, once the other department has counted it."""
     while (known := index_of(pair.consumer)) is None or not known.confirmed + known.differing:
         await asked(pair, EVE)
-        await pair.consumer.indexing.look()
+        await pair.consumer.usage_indexer.poll()
     return known
 
 
@@ -72,10 +72,12 @@ def hiding(
     """A provider's way to make its index without one exchange."""
 
     def made(name: str, until_ms: int) -> tuple[bytes, int]:
-        store, node = provider._store(name), provider._node
+        store, node = provider._open_store(name), provider._node
         for line in due(node.store.get, node.view(), store.get, provider=name, until_ms=until_ms):
             kept = [each for each in line.receipts if each[1].exchange_id != hidden()]
-            shown = provider._opened(name, line.ledger_id, [receipt for _, receipt in kept])
+            shown = provider._collect_openings(
+                name, line.ledger_id, [receipt for _, receipt in kept]
+            )
             store.write(extended(store.get, replace(line, receipts=kept), shown))
         return result(store.get)
 
@@ -89,11 +91,13 @@ def test_another_department_counts_an_index_and_finds_the_same(tmp_path: Path) -
         known = await counted(pair)
         assert (known.confirmed, known.differing) == (("service-desk",), ())
         assert known.index.unopened == 0
-        own = pair.provider.indexing._store("registry")
-        key = await pair.provider.provider.tag_keys.of(known_to(pair.provider, pair.grant_id))
+        own = pair.provider.usage_indexer._open_store("registry")
+        key = await pair.provider.provider.tag_keys.get_or_create(
+            known_to(pair.provider, pair.grant_id)
+        )
         tag = subject_tag(key.prover, pair.grant_id, ADA)
-        assert uses_of(own.get, pair.grant_id + tag).uses.count == 1
-        assert not pair.consumer.node.alarms.of("uses-left-out")
+        assert uses_of(own.get, pair.grant_id + tag).accesses.count == 1
+        assert not pair.consumer.node.alarms.of("usage-index-mismatch")
 
     run(tmp_path, scene, settings=EVERY_SECOND)
 
@@ -122,7 +126,7 @@ def test_a_node_that_stops_waits_for_no_index_that_rests(
             return extended(*found)
 
         monkeypatch.setattr(usage_index, "extended", noted)
-        monkeypatch.setattr(usage_index, "REST", 1_000_000)
+        monkeypatch.setattr(usage_index, "THROTTLE_FACTOR", 1_000_000)
         publishing = asyncio.create_task(published(pair))
         await begun.wait()
         publishing.cancel()
@@ -134,16 +138,16 @@ def test_a_provider_that_leaves_out_a_use_is_named_by_the_department_that_counts
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scene(pair: Pair) -> None:
-        provider = pair.provider.indexing
+        provider = pair.provider.usage_indexer
         monkeypatch.setattr(
-            provider, "_extended", hiding(provider, lambda: pair.receipts()[0].exchange_id)
+            provider, "_extend_index", hiding(provider, lambda: pair.receipts()[0].exchange_id)
         )
         await asked(pair, ADA)
         await asked(pair, ADA)
         await published(pair)
         known = await counted(pair)
         assert (known.confirmed, known.differing) == ((), ("service-desk",))
-        [alarm] = pair.consumer.node.alarms.of("uses-left-out")
+        [alarm] = pair.consumer.node.alarms.of("usage-index-mismatch")
         assert "registry's index of uses" in alarm and "lacks a use" in alarm
         proof = Path(alarm.rpartition("The proof is ")[2]).read_bytes()
         proved = check_proof(proof, pair.consumer.node.genesis)
@@ -151,13 +155,15 @@ def test_a_provider_that_leaves_out_a_use_is_named_by_the_department_that_counts
         assert proved.facts["exchange_id"] == pair.receipts()[0].exchange_id.hex()
 
         consumer = pair.consumer
-        consumer.node.alarms.is_over("uses-left-out", about="registry")
-        folder = consumer.indexing._folder
+        consumer.node.alarms.is_over("usage-index-mismatch", about="registry")
+        folder = consumer.usage_indexer._directory
         begun_again = UsageIndexer(
-            node=consumer.node, author=consumer.author, vault=consumer.vault, folder=folder
+            node=consumer.node, author=consumer.signer, vault=consumer.vault, directory=folder
         )
-        await begun_again.look()
-        assert consumer.node.alarms.of("uses-left-out") == [alarm], "a new start forgets nothing"
+        await begun_again.poll()
+        assert consumer.node.alarms.of("usage-index-mismatch") == [alarm], (
+            "a new start forgets nothing"
+        )
 
     run(tmp_path, scene, settings=EVERY_SECOND)
 
@@ -179,7 +185,7 @@ def test_a_provider_that_never_ends_its_answer_keeps_a_look_for_a_short_time_onl
         async for part in (honest if asked_for.is_set() else endless)(self, sender, body):
             yield part
 
-    monkeypatch.setattr(usage_index, "COUNT_S", 0.2)
+    monkeypatch.setattr(usage_index, "RECOUNT_BUDGET_S", 0.2)
     monkeypatch.setattr(UsageIndexer, "serve_tags", served)
 
     async def scene(pair: Pair) -> None:
@@ -187,7 +193,7 @@ def test_a_provider_that_never_ends_its_answer_keeps_a_look_for_a_short_time_onl
         await published(pair)
         while not asked_for.is_set():
             await asked(pair, EVE)
-            await pair.consumer.indexing.look()
+            await pair.consumer.usage_indexer.poll()
         known = await counted(pair)
         assert (known.confirmed, known.differing) == (("service-desk",), ())
 
@@ -206,8 +212,8 @@ def test_a_node_stops_while_a_provider_never_ends_its_answer(
             yield b"\x91"
             await asyncio.sleep(0.01)
 
-    monkeypatch.setattr(usage_index, "LOOK_S", 0.1)
-    monkeypatch.setattr(usage_index, "COUNT_S", 3_600.0)
+    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 0.1)
+    monkeypatch.setattr(usage_index, "RECOUNT_BUDGET_S", 3_600.0)
     monkeypatch.setattr(UsageIndexer, "serve_tags", endless)
 
     async def scene(pair: Pair) -> None:
@@ -239,32 +245,34 @@ def test_the_nodes_of_a_department_open_each_others_receipts_and_nobody_else_may
     first, second = (OpenedTags(bytes([each] * 32), (bytes([each] * 32),)) for each in (3, 4))
 
     async def play() -> None:
-        async with asyncio.timeout(100), running(configs[0]) as desk, running(configs[1]) as one:
-            async with running(configs[2]) as other:
+        async with asyncio.timeout(100), run_node(configs[0]) as desk, run_node(configs[1]) as one:
+            async with run_node(configs[2]) as other:
                 grant_id = await asked_for((one, desk))
                 async for _ in other.node.events.heights(-1, certified=True):
-                    if grant(other.node.view(), grant_id) is not None:
+                    if get_grant(other.node.view(), grant_id) is not None:
                         break
-                for service, opened in ((one, first), (other, second)):
+                for department, opened in ((one, first), (other, second)):
                     about_tags = (opened.tags, opened.blinding, 1)
                     kept = ProviderEntry(grant_id, bytes(32), bytes(32), b"{}", (), *about_tags)
-                    await service.vault.keep(exchange_id, kept)
+                    await department.vault.put_entry(exchange_id, kept)
                 for each in (one, desk):
-                    await each.indexing.look()
+                    await each.usage_indexer.poll()
                 ledger_id = one.node.genesis.ledger_id
                 receipts = [
                     about(ledger_id, *each)
                     for each in ((exchange_id, first), (exchange_id, second), (unknown, first))
                 ]
                 asked_for_all = ("registry", ledger_id, receipts)
-                found = await asyncio.to_thread(one.indexing._opened, *asked_for_all)
+                found = await asyncio.to_thread(one.usage_indexer._collect_openings, *asked_for_all)
                 assert found == [first, second, None]
-                with pytest.raises(RpcError, match="not-your-turn"):
-                    await asyncio.to_thread(desk.indexing._opened, *asked_for_all)
+                with pytest.raises(RpcError, match="not-the-recounter"):
+                    await asyncio.to_thread(desk.usage_indexer._collect_openings, *asked_for_all)
             with pytest.raises(PeerUnavailable):
-                await asyncio.to_thread(one.indexing._opened, *asked_for_all)
+                await asyncio.to_thread(one.usage_indexer._collect_openings, *asked_for_all)
             in_bulk = [Receipt(*4 * [unknown], 10, 10_000, 0, bytes(32))]
-            found = await asyncio.to_thread(one.indexing._opened, "registry", ledger_id, in_bulk)
+            found = await asyncio.to_thread(
+                one.usage_indexer._collect_openings, "registry", ledger_id, in_bulk
+            )
             assert found == [None], "no node could open it, so none is asked"
 
     event_loop.run(play())

@@ -16,31 +16,31 @@ from node.config import Config, load_config
 from node.credentials.tokens import Tokens
 from node.roles import Role
 from node.server.http_server import AppServer
-from node.server.main import listen
-from node.server.wiring import running
+from node.server.main import bind_http_socket
+from node.server.wiring import run_node
 from node.tasks import state_sync
 from node.tasks.department import Department
 
 DAY_MS = 86_400_000
 
 
-async def _whole(service: Department) -> None:
+async def _whole(department: Department) -> None:
     async with asyncio.timeout(20):
-        await service.node.until_whole()
+        await department.node.until_whole()
 
 
 async def _asked(
-    config: Config, service: Department, *paths: str, role: Role = "auditor"
+    config: Config, department: Department, *paths: str, role: Role = "auditor"
 ) -> list[httpx2.Response]:
     """Ask a node over HTTP."""
     tokens = Tokens(config.base / config.node.tokens)
     secret = tokens.add(
-        name=f"reader {service.node.clock.now_ms()}",
+        name=f"reader {department.node.clock.now_ms()}",
         role=role,
-        expires_at_ms=service.node.clock.now_ms() + DAY_MS,
+        expires_at_ms=department.node.clock.now_ms() + DAY_MS,
     )
-    with listen(config.http.listen) as listener:
-        server = AppServer(service, listener)
+    with bind_http_socket(config.http.listen) as listener:
+        server = AppServer(department, listener)
         serving = asyncio.create_task(server.serve())
         headers = {"Authorization": f"Bearer {secret}"}
         async with httpx2.AsyncClient(headers=headers, trust_env=False) as client:
@@ -53,11 +53,11 @@ async def _asked(
 async def _join(folder: Path) -> None:
     health, housing, tourism = map(load_config, found(folder, "health", "housing", "tourism"))
     async with AsyncExitStack() as stack:
-        first, _ = [await stack.enter_async_context(running(each)) for each in (health, housing)]
+        first, _ = [await stack.enter_async_context(run_node(each)) for each in (health, housing)]
         height = await written(first, 12)
         store = await state_sync.open_store(tourism, health.rpc.listen)
     # Nobody else runs now, so the older blocks cannot come.
-    async with running(tourism, store) as new:
+    async with run_node(tourism, store) as new:
         assert new.node.events.height == height
         assert new.node.replica.blocks_missing == height
         datasets, record, blocks = await _asked(
@@ -68,12 +68,12 @@ async def _join(folder: Path) -> None:
             assert each.status_code == 503
             assert each.json()["type"].endswith("blocks-missing")
         shown = await _asked(
-            tourism, new, "/catalogue", "/console/forms", "/verify", "/docs", "/console/node"
+            tourism, new, "/catalogue", "/console/form-check", "/verify", "/docs", "/console/node"
         )
         assert [each.status_code for each in shown] == [503, 503, 503, 200, 401]
     async with AsyncExitStack() as stack:
-        new, _ = [await stack.enter_async_context(running(each)) for each in (tourism, housing)]
-        await stack.enter_async_context(running(health))
+        new, _ = [await stack.enter_async_context(run_node(each)) for each in (tourism, housing)]
+        await stack.enter_async_context(run_node(health))
         await _whole(new)
         assert await written(new, 1) > height
         [block] = await _asked(tourism, new, "/v1/blocks/1")
@@ -98,15 +98,15 @@ async def _use_at_once(folder: Path) -> None:
     """Join by state, and read what came since while the older blocks are still missing."""
     health, housing, tourism = map(load_config, found(folder, "health", "housing", "tourism"))
     async with AsyncExitStack() as stack:
-        first, _ = [await stack.enter_async_context(running(each)) for each in (health, housing)]
+        first, _ = [await stack.enter_async_context(run_node(each)) for each in (health, housing)]
         height = await written(first, 12)
         store = await state_sync.open_store(tourism, health.rpc.listen)
-        new = await stack.enter_async_context(running(tourism, store))
+        new = await stack.enter_async_context(run_node(tourism, store))
         height = await written(new, 1)
         end = find_header(new.node.store.get, height)
         assert end is not None and new.node.replica.blocks_missing
         record = parse_leaf(read_leaf(new.node.store.get, end - 1)).record_id.hex()
-        joined = find_header(new.node.store.get, new.node.replica.chain.begins)
+        joined = find_header(new.node.store.get, new.node.replica.chain.snapshot_height)
         assert joined is not None
         path, sizes = f"/v1/records/{record}", f"/v1/ledger/consistency?new={end + 1}&old="
         shown = await _asked(
@@ -123,7 +123,7 @@ def test_an_app_gets_and_checks_what_came_since_while_older_blocks_are_missing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
-    monkeypatch.setattr("node.replica.backfill.Backfill.ask", lambda *_: None)
+    monkeypatch.setattr("node.replica.backfill.Backfill.next_request", lambda *_: None)
     event_loop.run(_use_at_once(tmp_path))
 
 
@@ -131,11 +131,11 @@ async def _begin_anew(folder: Path) -> None:
     """Join by state, remove it again, and execute every block."""
     health, housing, tourism = map(load_config, found(folder, "health", "housing", "tourism"))
     async with AsyncExitStack() as stack:
-        first, _ = [await stack.enter_async_context(running(each)) for each in (health, housing)]
+        first, _ = [await stack.enter_async_context(run_node(each)) for each in (health, housing)]
         height = await written(first, 12)
         (await state_sync.open_store(tourism, health.rpc.listen)).close()
         store = await state_sync.open_store(tourism, state_sync.NOBODY)
-        new = await stack.enter_async_context(running(tourism, store))
+        new = await stack.enter_async_context(run_node(tourism, store))
         assert not new.node.replica.blocks_missing
         async with asyncio.timeout(40):
             async for reached in new.node.events.heights(0, certified=True):
@@ -154,18 +154,18 @@ async def _look(folder: Path) -> None:
     files = found(folder, "health", "housing", "tourism")
     for each in files:
         with each.open("a", encoding="utf-8") as file:
-            file.write("\n[limits]\nlog_entries_kept = 10\n")
+            file.write("\n[limits]\nlog_entries_retained = 10\n")
     health, housing, tourism = map(load_config, files)
     async with AsyncExitStack() as stack:
         first, other = [
-            await stack.enter_async_context(running(each)) for each in (health, housing)
+            await stack.enter_async_context(run_node(each)) for each in (health, housing)
         ]
         await written(first, 40)
         # A leader that lies about the length of the log makes no node give its blocks away.
         assert other.node.network is not None
         assert other.node.network.connected
         assert await state_sync.find_offer(other.node) is None
-        new = await stack.enter_async_context(running(tourism))
+        new = await stack.enter_async_context(run_node(tourism))
         async with asyncio.timeout(40):
             giver = await state_sync.find_giver(new.node, tried=False)
         assert giver in (health.rpc.listen, housing.rpc.listen)
@@ -177,5 +177,5 @@ def test_a_node_that_lacks_nearly_all_of_the_ledger_finds_a_member_with_a_state(
 ) -> None:
     monkeypatch.setattr(state_sync, "LEAVES_MIN", 10)
     monkeypatch.setattr(state_sync, "LOOK_S", 0.05)
-    monkeypatch.setattr("node.replica.block_sync.ANSWERS_PER_TICK_MAX", 0)  # it stays behind
+    monkeypatch.setattr("node.replica.block_sync.RESPONSES_PER_TICK_MAX", 0)  # it stays behind
     event_loop.run(_look(tmp_path))

@@ -16,7 +16,7 @@ import pytest
 from concordat_client import Answer as ClientAnswer
 from concordat_client import AsyncClient, ProofRefused
 
-from contracts.grants import grant
+from contracts.grants import get_grant
 from integration.test_gateway import PURPOSE, Pair, run
 from ledger.codec import encode
 from node.exchange.consumer import DataResponse
@@ -55,13 +55,15 @@ def limit(folder: Path, **limits: int) -> None:
 def names_of(received: DataResponse) -> list[Any]:
     """The first column of every row; the result is closed."""
     with closing(received):
-        return [row[0] for number in range(received.chunks) for row in received.answer(number).rows]
+        return [
+            row[0] for number in range(received.chunks) for row in received.read_chunk(number).rows
+        ]
 
 
 async def counted(pair: Pair, exchanges: int, *, voided: int = 0) -> None:
     """The grant's counters, once so many exchanges are acknowledged: no others but the void."""
     async for _ in pair.provider.node.events.heights(-1, certified=True):
-        known = grant(pair.provider.node.view(), pair.grant_id)
+        known = get_grant(pair.provider.node.view(), pair.grant_id)
         assert known is not None
         if known.acknowledged == exchanges:
             assert (known.exchanges, known.voided) == (exchanges + voided, voided)
@@ -162,8 +164,8 @@ def test_rows_without_values_are_no_answer_whatever_the_receipt_says(
         return [encode(Chunk(tuple(fields), tuple(() for _ in rows)))]
 
     async def scene(pair: Pair) -> None:
-        monkeypatch.setattr("node.exchange.response_builder.chunks_of", emptied)
-        assert await pair.refused(ONE) == "malformed-answer"
+        monkeypatch.setattr("node.exchange.response_builder.encode_chunks", emptied)
+        assert await pair.refused(ONE) == "malformed-response"
 
     run(tmp_path, scene)
 
@@ -172,15 +174,15 @@ def test_many_exchanges_are_in_flight_and_one_more_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     many = 200
-    monkeypatch.setattr("node.exchange.consumer.KEPT_MAX", 1)  # what is small is never kept
+    monkeypatch.setattr("node.exchange.consumer.RETAINED_MAX", 1)  # what is small is never kept
 
     async def scene(pair: Pair) -> None:
-        service = pair.consumer
-        expires_at_ms = service.node.clock.now_ms() + LONG_MS
-        secret = service.tokens.add(name="many", role="app", expires_at_ms=expires_at_ms)
+        department = pair.consumer
+        expires_at_ms = department.node.clock.now_ms() + LONG_MS
+        secret = department.tokens.add(name="many", role="app", expires_at_ms=expires_at_ms)
         wanted = {"grant_id": pair.grant_id.hex(), "purpose": PURPOSE, "case": "case"}
         async with httpx2.AsyncClient(
-            transport=httpx2.ASGITransport(app=make_app(service)),
+            transport=httpx2.ASGITransport(app=make_app(department)),
             base_url="http://node",
             headers={"Authorization": f"Bearer {secret}"},
             timeout=60,
@@ -264,12 +266,12 @@ def test_an_app_compares_many_pages_of_rows_with_the_receipt(
         return len([row async for row in client.rows(answer)])
 
     async def scene(pair: Pair) -> None:
-        service = pair.consumer
-        expires_at_ms = service.node.clock.now_ms() + LONG_MS
-        secret = service.tokens.add(name="app", role="app", expires_at_ms=expires_at_ms)
+        department = pair.consumer
+        expires_at_ms = department.node.clock.now_ms() + LONG_MS
+        secret = department.tokens.add(name="app", role="app", expires_at_ms=expires_at_ms)
         genesis = tmp_path / "genesis.json"
-        genesis.write_bytes(service.node.genesis.to_json())
-        transport = httpx2.ASGITransport(app=make_app(service))
+        genesis.write_bytes(department.node.genesis.to_json())
+        transport = httpx2.ASGITransport(app=make_app(department))
         http = httpx2.AsyncClient(transport=transport, timeout=60)
         async with AsyncClient(
             "http://node", secret, genesis=genesis, http_factory=lambda: http
@@ -297,12 +299,12 @@ def test_the_last_page_of_rows_can_be_read_again(
     monkeypatch.setattr("node.http.routes.exchanges.PAGE_CHUNKS", 3)
 
     async def scene(pair: Pair) -> None:
-        service = pair.consumer
-        expires_at_ms = service.node.clock.now_ms() + LONG_MS
-        secret = service.tokens.add(name="app", role="app", expires_at_ms=expires_at_ms)
+        department = pair.consumer
+        expires_at_ms = department.node.clock.now_ms() + LONG_MS
+        secret = department.tokens.add(name="app", role="app", expires_at_ms=expires_at_ms)
         wanted = {"grant_id": pair.grant_id.hex(), "purpose": PURPOSE, "case": "A"}
         async with httpx2.AsyncClient(
-            transport=httpx2.ASGITransport(app=make_app(service)),
+            transport=httpx2.ASGITransport(app=make_app(department)),
             base_url="http://node",
             headers={"Authorization": f"Bearer {secret}"},
             timeout=60,
@@ -316,7 +318,7 @@ def test_the_last_page_of_rows_can_be_read_again(
             again = await client.get(path, params=last)
             assert again.json() == answer.json()
             wrong = await client.get(path, params={"start": 700})
-            assert "`start` is `next` of the page before" in wrong.json()["detail"]
+            assert "`start` is `next` from the previous page" in wrong.json()["detail"]
 
     def prepare(folder: Path) -> None:
         fill(folder, rows=700, name_bytes=2_000)

@@ -58,7 +58,7 @@ class City:
                 env=os.environ
                 | {"CONCORDAT_URL": self.health.url}
                 | {"CONCORDAT_TOKEN": self.health.tokens["delegate"]},
-                input=recovery_of("housing").for_paper(),
+                input=recovery_of("housing").format_for_paper(),
                 capture_output=True,
                 text=True,
                 check=False,
@@ -120,7 +120,7 @@ def exchanged(city: City) -> None:
     }
     grant_id = steward.post("/v1/grants", wanted)["record_id"]
     city.health.client("steward").post(f"/v1/grants/{grant_id}/approve")
-    wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["lets_through"], "the grant")
+    wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the grant")
     asked = {"grant_id": grant_id, "purpose": PURPOSE, "case": "A-17", "query": {"all": True}}
     assert len(city.housing.client("app").post("/v1/exchanges", asked)["rows"]) == 1
 
@@ -242,7 +242,7 @@ def test_lost_recovery_key_or_it_is_stolen(city: City) -> None:
     city.housing.stop()
     with recovering(page_text("| recovery key, or it is stolen |")) as commands:
         shown = city.run(commands)
-        assert "AGE-SECRET-KEY-1" in shown and "node.backups_for" in shown
+        assert "AGE-SECRET-KEY-1" in shown and "node.backup_recipient" in shown
         city.admitted()
 
 
@@ -253,7 +253,7 @@ def test_lost_majority(city: City) -> None:
         each.kill()
     with pytest.raises(Failure, match=r"no-leader|unknown-outcome|busy"):
         city.housing.client("steward").post("/v1/datasets", offer("alone"))
-    with pytest.raises(Failure, match="not-recorded: Nothing is shown"):
+    with pytest.raises(Failure, match="access-not-logged: No data is shown"):
         city.housing.client("auditor").get("/v1/exchanges", case="A-17", reason="a complaint")
     with recovering(page_text("| majority |")):
         for each in (city.health, tourism):

@@ -24,7 +24,7 @@ from integration.test_gateway import Pair
 from integration.test_indexing import asked, counted, published
 from ledger.genesis import Setting
 from node.admin import disaster_recovery
-from node.admin.dev import _found
+from node.admin.dev import _create_consortium
 from node.config import load_config
 from node.privacy import usage_index
 
@@ -78,7 +78,7 @@ def granted(cluster: Cluster) -> str:
     grant_id: str = steward.post("/v1/grants", wanted)["record_id"]
     wait_for(lambda: settled(cluster), "the request to be everywhere")
     cluster["transport"].client("steward").post(f"/v1/grants/{grant_id}/approve")
-    wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["lets_through"], "the grant")
+    wait_for(lambda: steward.get(f"/v1/grants/{grant_id}")["allows_exchange"], "the grant")
     return grant_id
 
 
@@ -130,27 +130,27 @@ def test_the_rest_continues_a_ledger_whose_voters_are_lost(
         cluster[name].stop()
 
     began = time.monotonic()
-    draft = page_command("concordat-node continue --suspend")
-    sign = page_command("concordat-node continue housing.continuation.json")
-    recover = page_command("concordat-node continue tourism.continuation.json --recover")
-    move = page_command("concordat-node continue health.continuation.json")
-    come_back = page_command("concordat-node continue continuation.json")
+    draft = page_command("concordat-node recover-ledger --suspend")
+    sign = page_command("concordat-node recover-ledger housing.successor.json")
+    recover = page_command("concordat-node recover-ledger tourism.successor.json --recover")
+    move = page_command("concordat-node recover-ledger health.successor.json")
+    come_back = page_command("concordat-node recover-ledger successor.json")
     housing, tourism, transport = (cluster[name] for name in LEFT)
     said = go_on(housing.folder, draft)
     assert "missing:     2 more" in said
     fingerprint = said.split("fingerprint: ")[1].split("\n")[0]
     shutil.copy(housing.folder / sign[2], tourism.folder)
-    assert "not the one you heard" in go_on(tourism.folder, sign, "12345")
+    assert "differs from the one you entered" in go_on(tourism.folder, sign, "12345")
     assert "missing:     1 more" in go_on(tourism.folder, sign, fingerprint)
     safe = tmp_path / "safe"  # where health has its paper, and no machine any more
     safe.mkdir()
     shutil.copy(tourism.folder / recover[2], safe)
-    paper = recovery_of("health").for_paper()
+    paper = recovery_of("health").format_for_paper()
     assert "enough have signed" in go_on(safe, recover, fingerprint, paper)
     complete = safe / move[2]
     for name in LEFT:
         shutil.copy(complete, cluster[name].folder)
-        assert "goes on from height" in go_on(cluster[name].folder, move)
+        assert "continues from height" in go_on(cluster[name].folder, move)
     print(f"majority, for good: continued after {time.monotonic() - began:.1f} s")
 
     # The lost voters come back while the others are still down. They certify more, alone.
@@ -183,7 +183,7 @@ def test_the_rest_continues_a_ledger_whose_voters_are_lost(
 
     # They learn of it, and take no part in the old ledger any more.
     for name in LOST:
-        wait_for((cluster[name].folder / "continuation.json").exists, f"{name} to learn of it")
+        wait_for((cluster[name].folder / "successor.json").exists, f"{name} to learn of it")
         with pytest.raises(Failure, match="continue this ledger in another one"):
             cluster[name].client("steward").post("/v1/datasets", offer("later"))
         cluster[name].stop()
@@ -192,12 +192,12 @@ def test_the_rest_continues_a_ledger_whose_voters_are_lost(
 
     # The same command brings them into the new ledger, and ballots resume their departments.
     health, affairs = (cluster[name] for name in ("health", "civil-affairs"))
-    assert "goes on from height" in go_on(health.folder, come_back)
+    assert "continues from height" in go_on(health.folder, come_back)
     shutil.rmtree(affairs.folder / "data")
     (affairs.folder / "auditor.token").write_text(housing.tokens["auditor"])
     instead = {"https://housing.example:8400": housing.url}
-    fetch = page_command("concordat-node continue continuation.json --from", instead)
-    assert "goes on from height" in go_on(affairs.folder, fetch)
+    fetch = page_command("concordat-node recover-ledger successor.json --from", instead)
+    assert "continues from height" in go_on(affairs.folder, fetch)
     for each in (health, affairs):
         each.start()
     for each in (health, affairs):
@@ -214,16 +214,18 @@ def test_the_rest_continues_a_ledger_whose_voters_are_lost(
     for each in cluster.departments.values():
         each.stop()
         found = verified(complete, each.folder / "data")
-        assert "continues ledger" in found["steps"]["genesis"]
+        assert "succeeds ledger" in found["steps"]["genesis"]
 
 
 def test_a_provider_that_returns_enters_dropped_exchanges_again_and_its_index_is_right(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(usage_index, "LOOK_S", 3_600.0)  # each node looks when the scene says so
+    monkeypatch.setattr(
+        usage_index, "POLL_INTERVAL_S", 3_600.0
+    )  # each node looks when the scene says so
     names = ("registry", "service-desk")
-    every_second = (Setting("index-every-ms", 1_000),)
-    _found(tmp_path, names, f"127.0.0.1:{free_ports(3)[0]}", settings=every_second)
+    every_second = (Setting("index-interval-ms", 1_000),)
+    _create_consortium(tmp_path, names, f"127.0.0.1:{free_ports(3)[0]}", settings=every_second)
 
     def scene(known: int, count: int) -> Callable[[Sides], Awaitable[None]]:
         async def play(sides: Sides) -> None:
@@ -238,10 +240,10 @@ def test_a_provider_that_returns_enters_dropped_exchanges_again_and_its_index_is
 
     run(tmp_path, scene(known=0, count=5))
     configs = [load_config(tmp_path / name / "node.toml") for name in names]
-    file = disaster_recovery.draft(configs[0], suspended=())
+    file = disaster_recovery.draft_genesis(configs[0], suspended=())
     for config in configs:
         file = disaster_recovery.sign(config, file)
     run(tmp_path, scene(known=5, count=8))
     for config in configs:
-        disaster_recovery.move(config, file)
+        disaster_recovery.migrate(config, file)
     run(tmp_path, scene(known=5, count=8))

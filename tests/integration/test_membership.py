@@ -96,7 +96,7 @@ def test_a_node_down_past_the_trimmed_log_catches_up_and_a_lost_disk_comes_back_
     cluster: Cluster,
 ) -> None:
     for department in cluster.departments.values():
-        configure(department, "limits", "log_entries_kept = 10")
+        configure(department, "limits", "log_entries_retained = 10")
     cluster.start()
     health, housing, tourism = (cluster[name] for name in TITLES)
     write(health, range(3))
@@ -114,14 +114,16 @@ def test_a_node_down_past_the_trimmed_log_catches_up_and_a_lost_disk_comes_back_
     housing.start()
     assert housing.process is not None and housing.process.wait(60) == 1
     log = (housing.folder / "node.log").read_text(encoding="utf-8")
-    assert "Is its disk mounted" in log and "replace-identity --force" in log
+    assert "mounted" in log and "replace-identity --force" in log
     write(health, range(60, 62))
     housing.stop()
     shutil.rmtree(housing.folder / "keys")
     config = str(housing.folder / "node.toml")
     run(program("concordat-node", "replace-identity", "--force", "--config", config))
     housing.start()
-    wait_for(lambda: "admitted" in str(ready(housing).get("waits_for")), "the new node to wait")
+    wait_for(
+        lambda: "admitted" in str(ready(housing).get("not_ready_reason")), "the new node to wait"
+    )
     [peers] = [check for check in status(housing)["checks"] if check["name"] == "peers"]
     assert "housing at" not in peers["text"], "it takes that node's place"
     proposed = govern(
@@ -207,14 +209,14 @@ def test_a_node_hands_over_its_work_before_maintenance(cluster: Cluster) -> None
     leader = cluster.leader()
     config = ("--config", str(leader.folder / "node.toml"))
     said = run(program("concordat-node", "maintenance", "on", *config))
-    assert "no more work" in said and cluster.leader() is not leader
-    assert "maintenance off" in str(ready(leader)["waits_for"])
+    assert "is drained" in said and cluster.leader() is not leader
+    assert "maintenance off" in str(ready(leader)["not_ready_reason"])
     assert ready(cluster.leader())["ready"]
     write(leader, range(1))
     run(program("concordat-node", "maintenance", "off", *config))
     wait_for(lambda: bool(ready(leader)["ready"]), "the node to serve again")
     leader.stop()
-    with pytest.raises(DemoFailed, match="A node that does not run can be worked on at once"):
+    with pytest.raises(DemoFailed, match="A stopped node does not need to be drained"):
         run(program("concordat-node", "maintenance", "on", *config))
 
 
@@ -253,7 +255,7 @@ def test_new_nodes_hear_of_their_admission_after_all_nodes_of_the_genesis_were_r
     tourism.stop()
     subprocess.run(
         program("concordat-node", "restore", file, str(new)),
-        input=recovery_of("tourism").for_paper().encode(),
+        input=recovery_of("tourism").format_for_paper().encode(),
         check=True,
     )
     tourism.folder = new

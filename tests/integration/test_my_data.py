@@ -32,7 +32,7 @@ class Visitors:
         self.console = Console(pair.consumer)
         self.token = ""
         client = SimpleNamespace(returned=self._returned, state_cookie=lambda _: ("X-State", ""))
-        monkeypatch.setattr(my_data, "_client", lambda *_: client)
+        monkeypatch.setattr(my_data, "_get_client", lambda *_: client)
 
     async def _returned(self, _: Any) -> TokenResponse:
         return TokenResponse(
@@ -45,7 +45,7 @@ class Visitors:
         self.token = id_tokens.token(number, **claims)
         transport = httpx2.ASGITransport(self.console)
         async with httpx2.AsyncClient(transport=transport, base_url="http://node") as browser:
-            answer = await browser.get("/my-data/sign-in/return")
+            answer = await browser.get("/my-data/sign-in/callback")
             assert answer.status_code == 200, answer.text
             yield browser
 
@@ -81,9 +81,9 @@ def test_the_node_forgets_a_list_when_the_sign_in_ends(
     async def scene(pair: Pair) -> None:
         await opened(pair)
         visitors = Visitors(pair, monkeypatch)
-        began = pair.consumer.node.clock.now_ms() / 1_000 - my_data.SIGN_IN_MS / 1_000
+        began = pair.consumer.node.clock.now_ms() / 1_000 - my_data.SIGN_IN_AGE_MS_MAX / 1_000
         async with visitors.sign_in(ADA, auth_time=began + 2):
-            while visitors.console.lists._held:
+            while visitors.console.subject_sessions._sessions:
                 await asyncio.sleep(0.01)
 
     run(tmp_path, scene)
@@ -92,7 +92,7 @@ def test_the_node_forgets_a_list_when_the_sign_in_ends(
 def test_one_person_who_signs_in_again_and_again_takes_no_room_from_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(my_data, "LISTS_MAX", 4)
+    monkeypatch.setattr(my_data, "SESSIONS_MAX", 4)
 
     async def scene(pair: Pair) -> None:
         await opened(pair)
@@ -118,16 +118,16 @@ def test_a_person_learns_why_her_question_was_not_sent_and_keeps_her_text(
         async def refuse(*_: Any) -> str:
             raise RpcError(code, "as the office says")
 
-        monkeypatch.setattr(pair.consumer.asking, "ask", refuse)
+        monkeypatch.setattr(pair.consumer.inquiries, "send_inquiry", refuse)
         async with Visitors(pair, monkeypatch).sign_in(ADA) as browser:
             page = (await browser.get("/my-data")).text
-            [address] = re.findall('href="(/my-data/uses/[^"]+)"', page)
+            [address] = re.findall('href="(/my-data/access-log/[^"]+)"', page)
             [csrf_token] = set(re.findall('name="csrf_token" value="([^"]+)"', page))
             form = {"csrf_token": csrf_token, "text": "I have a flat.", "why": "why"}
             for code, said in (
-                ("disk-unavailable", "The office does not answer now."),
-                ("looked-too-often", "You have asked this office many questions."),
-                ("sign-in-old", "Your sign-in has ended."),
+                ("disk-unavailable", "The department is not responding."),
+                ("lookup-rate-limited", "You have sent too many inquiries to this department."),
+                ("sign-in-expired", "Your sign-in has ended."),
             ):
                 answer = await browser.post(address, data=form, headers={"Origin": "http://node"})
                 assert said in answer.text and "I have a flat." in answer.text, code
@@ -149,9 +149,9 @@ def test_a_sign_in_that_fails_is_explained_to_a_person_and_not_to_an_operator(
         visitors.token = id_tokens.token(ADA, aud="shop")
         transport = httpx2.ASGITransport(visitors.console)
         async with httpx2.AsyncClient(transport=transport, base_url="http://node") as browser:
-            answer = await browser.get("/my-data/sign-in/return")
+            answer = await browser.get("/my-data/sign-in/callback")
         assert answer.status_code == 401
-        assert "Your sign-in did not work." in answer.text and "ID token" not in answer.text
+        assert "Your sign-in failed." in answer.text and "ID token" not in answer.text
 
     run(tmp_path, scene)
 
@@ -161,7 +161,7 @@ def test_many_requests_of_one_person_leave_most_threads_to_others(
 ) -> None:
     async def scene(pair: Pair) -> None:
         await opened(pair)
-        busy, most, lock, listed = 0, 0, threading.Lock(), my_data._listed
+        busy, most, lock, listed = 0, 0, threading.Lock(), my_data._render_access_log
 
         def counting(*asked: Any) -> Any:
             nonlocal busy, most
@@ -173,7 +173,7 @@ def test_many_requests_of_one_person_leave_most_threads_to_others(
                 busy -= 1
             return listed(*asked)
 
-        monkeypatch.setattr(my_data, "_listed", counting)
+        monkeypatch.setattr(my_data, "_render_access_log", counting)
         async with Visitors(pair, monkeypatch).sign_in(ADA) as browser:
             await asyncio.gather(*(is_in(browser) for _ in range(20)))
         assert most == ANONYMOUS_THREADS_MAX

@@ -7,15 +7,15 @@ from support import event_loop
 
 from integration.test_retries import found
 from node.config import load_config
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.block_sync import MEMBERS_FILE, BlockFetcher, addresses_outside
 
 
 def test_a_node_notes_the_members_once_more_when_it_stops(tmp_path: Path) -> None:
     async def scene() -> None:
         health, housing = map(load_config, found(tmp_path, "health", "housing"))
-        async with running(health) as service:
-            fetching, has_noted = BlockFetcher(service.node), asyncio.Event()
+        async with run_node(health) as department:
+            fetching, has_noted = BlockFetcher(department.node), asyncio.Event()
             note = fetching._note_members
 
             async def too_early() -> None:
@@ -40,9 +40,9 @@ def test_a_node_notes_the_members_once_more_when_it_stops(tmp_path: Path) -> Non
 def test_the_last_note_waits_for_one_that_is_being_written(tmp_path: Path) -> None:
     async def scene() -> None:
         health, _ = map(load_config, found(tmp_path, "health", "housing"))
-        async with running(health) as service:
+        async with run_node(health) as department:
             fetching, is_writing, may_end = (
-                BlockFetcher(service.node),
+                BlockFetcher(department.node),
                 asyncio.Event(),
                 asyncio.Event(),
             )

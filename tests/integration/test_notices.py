@@ -19,7 +19,7 @@ from support.smtp_server import MailServer, mail_server
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.governance import Propose
 from contracts.grants import GrantReply, GrantRequest
-from contracts.inquiries import QuestionAnswer, QuestionAsk
+from contracts.inquiries import InquiryOpen, InquiryReply
 from contracts.limits import Limits
 from contracts.membership import ChangeSetting
 from integration.test_authorities import issue
@@ -29,24 +29,24 @@ from ledger.types import Identifier
 from node.admin.commands import main
 from node.config import MailSection, load_config
 from node.console import grant_cache, inquiry_cache, notifications
-from node.console.grant_cache import OpenGrants
-from node.console.inquiry_cache import KnownQuestions
-from node.console.notifications import ANNOUNCED_FILE, LOOKS_MISSED, Notices
+from node.console.grant_cache import GrantCache
+from node.console.inquiry_cache import InquiryCache
+from node.console.notifications import ANNOUNCED_FILE, TAKEOVER_POLLS, Notifier
 from node.credentials.record_signer import UnsignedRecord
 from node.errors import Unavailable
-from node.http.pagination import snapshot_of
+from node.http.pagination import open_snapshot
 from node.privacy.inquiries import TOPIC
 from node.replica.ports import Accepted
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks import mail as mailing
 from node.tasks.department import Department
 
 TO = "stewards@registry.example"
 
 
-def configured(service: Department, server: MailServer, language: str = "en") -> Department:
+def configured(department: Department, server: MailServer, language: str = "en") -> Department:
     """Let a node send its mails to this server."""
-    config = service.node.config
+    config = department.node.config
     mail = MailSection(
         server=f"127.0.0.1:{server.port}",
         security="none",
@@ -55,9 +55,9 @@ def configured(service: Department, server: MailServer, language: str = "en") ->
         delegates="mayor@registry.example",
         language=language,
     )
-    console = replace(config.console, address="https://data.example/")
-    service.node.config = replace(config, mail=mail, console=console)
-    return service
+    console = replace(config.console, public_url="https://data.example/")
+    department.node.config = replace(config, mail=mail, console=console)
+    return department
 
 
 def test_each_thing_is_announced_once_and_once_more_before_its_deadline(
@@ -65,8 +65,8 @@ def test_each_thing_is_announced_once_and_once_more_before_its_deadline(
 ) -> None:
     async def scene(bench: Bench) -> None:
         with mail_server() as server:
-            service = configured(bench.provider, server)
-            looking = Notices(service, OpenGrants())
+            department = configured(bench.provider, server)
+            looking = Notifier(department, GrantCache())
             first = await bench.write(bench.consumer, "grant.request", bench.plain)
             second = await bench.write(
                 bench.consumer, "grant.request", msgspec.structs.replace(bench.plain, onward=True)
@@ -81,18 +81,18 @@ def test_each_thing_is_announced_once_and_once_more_before_its_deadline(
             assert "A request waits for your decision: Residents\nDeadline: " in text
             assert "trying out" not in text  # neither reasons nor people
             await looking.look()
-            await Notices(service, OpenGrants()).look()  # as after a restart
+            await Notifier(department, GrantCache()).look()  # as after a restart
             assert len(server.mails) == 1
 
-            monkeypatch.setattr(notifications, "LAST_MS", 2**50)  # its deadline is near now
+            monkeypatch.setattr(notifications, "REMINDER_MS", 2**50)  # its deadline is near now
             await looking.look()
             assert len(server.mails) == 1, "the same department has just caused one"
-            monkeypatch.setattr(notifications, "AGAIN_MS", 0)
+            monkeypatch.setattr(notifications, "COOLDOWN_MS", 0)
             for _ in range(2):
                 await looking.look()
             assert len(server.mails) == 2
-            (service.node.config.path("spool") / ANNOUNCED_FILE).write_text("damaged")
-            await Notices(service, OpenGrants()).look()
+            (department.node.config.path("spool") / ANNOUNCED_FILE).write_text("damaged")
+            await Notifier(department, GrantCache()).look()
             assert len(server.mails) == 3
 
     run(tmp_path, scene)
@@ -101,13 +101,13 @@ def test_each_thing_is_announced_once_and_once_more_before_its_deadline(
 def test_a_mail_waits_for_its_server_and_votes_go_to_delegates(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
         with mail_server() as server:
-            service = configured(bench.provider, server)
-        looking = Notices(service, OpenGrants())
+            department = configured(bench.provider, server)
+        looking = Notifier(department, GrantCache())
         action = ChangeSetting(Identifier("proposal-validity-ms"), 86_400_000)
         await bench.write(bench.consumer, "consortium.propose", Propose(action, "shorter"))
         asked = await bench.write(bench.consumer, "grant.request", bench.plain)
-        question = QuestionAsk("registry", "rate", asked, 0, "Why so many?")
-        await bench.write(bench.consumer, "question.ask", question)
+        question = InquiryOpen("registry", "rate", asked, 0, "Why so many?")
+        await bench.write(bench.consumer, "inquiry.open", question)
         with pytest.raises(Unavailable, match="Connection refused"):
             await looking.look()
         with mail_server(port=server.port) as server:
@@ -125,10 +125,10 @@ def test_a_mail_waits_for_its_server_and_votes_go_to_delegates(tmp_path: Path) -
             vote = "A proposal waits for your vote: how long a proposal takes ballots: 24 hours"
             assert vote in to_mayor.get_content()
             reply = GrantReply(asked, "What for?")
-            await bench.write(service, "grant.ask", reply)
+            await bench.write(department, "grant.ask", reply)
             await looking.look()
             assert len(server.mails) == 2  # now it is the consumer's turn
-            theirs = Notices(configured(bench.consumer, server, "zh-Hans"), OpenGrants())
+            theirs = Notifier(configured(bench.consumer, server, "zh-Hans"), GrantCache())
             await theirs.look()
             assert server.mails[-1]["Subject"] == "Concordat: 待您处理 (1)"
             assert "关于您申请的一个问题等待您答复: Residents" in server.mails[-1].get_content()
@@ -142,11 +142,11 @@ def test_many_questions_of_one_department_hide_nobody_elses(
     monkeypatch.setattr(inquiry_cache, "READ_MAX", 3)
 
     async def scene(bench: Bench) -> None:
-        question = QuestionAsk("registry", "rate", None, 0, "Why?")
-        first = await bench.write(bench.provider, "question.ask", question)
-        many = [await bench.write(bench.consumer, "question.ask", question) for _ in range(4)]
-        with snapshot_of(bench.provider) as view:
-            known = [each.question_id for each in KnownQuestions().between(view)]
+        question = InquiryOpen("registry", "rate", None, 0, "Why?")
+        first = await bench.write(bench.provider, "inquiry.open", question)
+        many = [await bench.write(bench.consumer, "inquiry.open", question) for _ in range(4)]
+        with open_snapshot(bench.provider) as view:
+            known = [each.inquiry_id for each in InquiryCache().between(view)]
         assert known == [many[3], many[2], first]
 
     run(tmp_path, scene)
@@ -160,24 +160,24 @@ def test_many_questions_of_one_person_hide_nobody_elses(
 
     async def scene(bench: Bench) -> None:
         def open_to(department: str) -> list[bytes]:
-            with snapshot_of(bench.provider) as view:
-                return [each.question_id for each in known.to(view, department)]
+            with open_snapshot(bench.provider) as view:
+                return [each.inquiry_id for each in known.to(view, department)]
 
-        known = KnownQuestions()
-        why = QuestionAsk("registry", TOPIC, None, 0, "Why?")
-        first = await bench.write(bench.consumer, "question.ask", why)
-        rate = QuestionAsk("registry", "rate", None, 0, "Why so many?")
-        explain = await bench.write(bench.consumer, "question.ask", rate)
+        known = InquiryCache()
+        why = InquiryOpen("registry", TOPIC, None, 0, "Why?")
+        first = await bench.write(bench.consumer, "inquiry.open", why)
+        rate = InquiryOpen("registry", "rate", None, 0, "Why so many?")
+        explain = await bench.write(bench.consumer, "inquiry.open", rate)
         assert open_to("registry") == [explain, first]
         to_others = msgspec.structs.replace(why, department="service-desk")
         for flood in (why, to_others):
             for _ in range(4):
-                await bench.write(bench.consumer, "question.ask", flood)
+                await bench.write(bench.consumer, "inquiry.open", flood)
         assert {first, explain} < set(open_to("registry"))
-        await bench.write(bench.provider, "question.answer", QuestionAnswer(first, "You moved."))
+        await bench.write(bench.provider, "inquiry.reply", InquiryReply(first, "You moved."))
         assert first not in open_to("registry") and explain in open_to("registry")
-        with snapshot_of(bench.provider) as view:
-            assert [each.question_id for each in known.between(view)] == [explain]
+        with open_snapshot(bench.provider) as view:
+            assert [each.inquiry_id for each in known.between(view)] == [explain]
             assert known.offices(view, "service-desk") == ["registry", "service-desk"]
 
     run(tmp_path, scene)
@@ -199,10 +199,10 @@ def test_many_requests_of_one_department_hide_nobody_elses(
             await bench.write(bench.consumer, "grant.request", bench.plain)
         await bench.write(bench.provider, "grant.request", flats)
         now_ms = bench.provider.node.clock.now_ms()
-        with snapshot_of(bench.provider) as view:
-            waiting = [each.consumer for each in OpenGrants().waiting(view, now_ms=now_ms)]
+        with open_snapshot(bench.provider) as view:
+            waiting = [each.consumer for each in GrantCache().waiting(view, now_ms=now_ms)]
             assert sorted(waiting) == ["registry", "service-desk"]
-            [reader] = OpenGrants().under(view, "registry", "residents", now_ms=now_ms)
+            [reader] = GrantCache().under(view, "registry", "residents", now_ms=now_ms)
             assert reader.grant_id == bench.plain_id  # those that wait do not hide it
 
     run(tmp_path, scene)
@@ -211,20 +211,22 @@ def test_many_requests_of_one_department_hide_nobody_elses(
 def test_the_node_sends_by_itself_and_says_if_it_cannot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(notifications, "LOOK_S", 0.05)
-    monkeypatch.setattr(notifications, "WAIT_S_MAX", 0.05)
+    monkeypatch.setattr(notifications, "POLL_INTERVAL_S", 0.05)
+    monkeypatch.setattr(notifications, "BACKOFF_S_MAX", 0.05)
 
     async def scene(bench: Bench) -> None:
         with mail_server() as server:
-            service = configured(bench.provider, server)
+            department = configured(bench.provider, server)
         await bench.write(bench.consumer, "grant.request", bench.plain)
-        watching = asyncio.create_task(Notices(service, OpenGrants()).run())
-        alarms = service.node.alarms
-        while not alarms.of("mail-unsent"):
+        watching = asyncio.create_task(Notifier(department, GrantCache()).run())
+        alarms = department.node.alarms
+        while not alarms.of("email-failed"):
             await asyncio.sleep(0.01)
-        assert [each.state for each in service.health.checks if each.name == "mail"] == ["warning"]
+        assert [each.state for each in department.health.checks if each.name == "mail"] == [
+            "warning"
+        ]
         with mail_server(port=server.port) as server:
-            while alarms.of("mail-unsent"):
+            while alarms.of("email-failed"):
                 await asyncio.sleep(0.01)
             assert len(server.mails) == 1
         watching.cancel()
@@ -232,23 +234,25 @@ def test_the_node_sends_by_itself_and_says_if_it_cannot(
     run(tmp_path, scene)
 
 
-async def put(service: Department, kind: str, body: Format, document: bytes | None = None) -> None:
+async def put(
+    department: Department, kind: str, body: Format, document: bytes | None = None
+) -> None:
     """Write a record, and wait until every node has it."""
     draft = UnsignedRecord(kind=kind, body=body, actor="ann", document=document)
-    record = service.author.build(draft).to_bytes()
-    outcome = await service.node.submit(record, wait="certified", timeout_s=30)
+    record = department.signer.build(draft).to_bytes()
+    outcome = await department.node.submit(record, wait="certified", timeout_s=30)
     assert isinstance(outcome, Accepted), outcome
 
 
-async def caught_up(service: Department, other: Department) -> None:
-    while service.node.events.certified_height < other.node.events.certified_height:
+async def caught_up(department: Department, other: Department) -> None:
+    while department.node.events.certified_height < other.node.events.certified_height:
         await asyncio.sleep(0.01)
 
 
 def test_of_a_departments_nodes_one_sends_until_another_takes_over(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(notifications, "AGAIN_MS", 0)
+    monkeypatch.setattr(notifications, "COOLDOWN_MS", 0)
     cluster = Cluster(
         tmp_path, {"health": "Health Commission", "housing": "Housing Bureau", "reserve": ""}
     )
@@ -268,7 +272,7 @@ def test_of_a_departments_nodes_one_sends_until_another_takes_over(
             for each in cluster.departments.values():
                 end = await stack.enter_async_context(AsyncExitStack())
                 config = load_config(each.folder / "node.toml")
-                services.append(await end.enter_async_context(running(config)))
+                services.append(await end.enter_async_context(run_node(config)))
                 ends[services[-1].node.identity.node_id] = end
             health, *own = services
             first, second = sorted(own, key=lambda each: each.node.identity.node_id)
@@ -278,14 +282,14 @@ def test_of_a_departments_nodes_one_sends_until_another_takes_over(
             await ask(health)
             await caught_up(first, health)
             await caught_up(second, health)
-            standby = Notices(configured(second, server), OpenGrants())
-            guests = Notices(replace(second, folder=second.config), OpenGrants())
-            for _ in range(LOOKS_MISSED + 1):
+            standby = Notifier(configured(second, server), GrantCache())
+            guests = Notifier(replace(second, hosted_config=second.config), GrantCache())
+            for _ in range(TAKEOVER_POLLS + 1):
                 await standby.look()
             assert server.mails == []
             await guests.look()  # no other node sends a guest's mails
             assert server.mails.pop()["Subject"].endswith("(1)")
-            await Notices(configured(first, server), OpenGrants()).look()
+            await Notifier(configured(first, server), GrantCache()).look()
             assert len(server.mails) == 1
 
             await ends[first.node.identity.node_id].aclose()
@@ -294,9 +298,9 @@ def test_of_a_departments_nodes_one_sends_until_another_takes_over(
             assert second.node.network is not None
             while first.node.identity.node_id in second.node.network.connected:
                 await asyncio.sleep(0.01)
-            for count in range(1, LOOKS_MISSED + 2):
+            for count in range(1, TAKEOVER_POLLS + 2):
                 await standby.look()
-                assert len(server.mails) == (1 if count < LOOKS_MISSED else 2)
+                assert len(server.mails) == (1 if count < TAKEOVER_POLLS else 2)
             assert server.mails[-1]["Subject"].endswith("(1)")  # the other is known
 
     with mail_server() as server:
@@ -325,7 +329,7 @@ def doctor(folder: Path, server: MailServer, **more: str) -> str:
     path = folder / "node.toml"
     plain = path.read_text().partition("\n[console]")[0]
     lines = "\n".join(f'{name} = "{value}"' for name, value in settings.items())
-    path.write_text(f'{plain}\n[console]\naddress = "https://a.example"\n[mail]\n{lines}\n')
+    path.write_text(f'{plain}\n[console]\npublic_url = "https://a.example"\n[mail]\n{lines}\n')
     done: Result = CliRunner().invoke(main, ["check", "--config", str(path)])
     return " ".join(done.output.split())
 
@@ -350,7 +354,7 @@ def test_doctor_asks_the_mail_server_and_shows_no_password(
         assert "CERTIFICATE_VERIFY_FAILED" in doctor(folder, server)
         monkeypatch.setenv("SSL_CERT_FILE", str(folder / "city.pem"))
         server.password = "hunter2"
-        assert "takes mails to every address" in doctor(folder, server)
+        assert "accepts email for all recipients" in doctor(folder, server)
         server.refused.add("ann@housing.example")
         assert "refuses ann@housing.example: 550 nobody has this address" in doctor(folder, server)
         server.password = "changed"
@@ -358,5 +362,5 @@ def test_doctor_asks_the_mail_server_and_shows_no_password(
         assert "refuses node or the password (535)" in said
         assert "hunter2" not in said
         assert server.mails == []
-        assert "would show the password" in doctor(folder, server, security="none")
+        assert "would send the password" in doctor(folder, server, security="none")
     assert "Does it run" in doctor(folder, server)

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(autouse=True)
 def alone(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node's own minute never comes."""
-    monkeypatch.setattr(admin_log, "NOTE_S", 3_600.0)
+    monkeypatch.setattr(admin_log, "FLUSH_INTERVAL_S", 3_600.0)
 
 
 async def noted(bench: Bench, looking: AdminLog) -> list[str]:
@@ -31,16 +31,16 @@ async def noted(bench: Bench, looking: AdminLog) -> list[str]:
         return [about for (about,) in query_ledger(node, sql)]
 
     before = rows()
-    await looking.note()
+    await looking.flush()
     return ",".join(rows()[len(before) :]).split(",")
 
 
 def test_tokens_sources_and_backups_are_noted_once_and_by_name(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
-        service = bench.provider
-        config = service.node.config
-        assert "new source residents" in await noted(bench, AdminLog(service))
-        looking = AdminLog(service)  # as after a restart
+        department = bench.provider
+        config = department.node.config
+        assert "new source residents" in await noted(bench, AdminLog(department))
+        looking = AdminLog(department)  # as after a restart
         assert await noted(bench, looking) == [""]
         tokens = Tokens(config.base / config.node.tokens)  # as in the operator's command
         tokens.add(name="curious", role="auditor", expires_at_ms=2**50)
@@ -76,14 +76,14 @@ def test_a_token_that_was_used_between_two_looks_is_noted(tmp_path: Path) -> Non
 
 def test_a_sign_in_to_the_pages_is_noted_under_the_name_of_the_person(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
-        service, sessions = bench.provider, Sessions(bench.provider)
-        looking = AdminLog(service)
+        department, sessions = bench.provider, Sessions(bench.provider)
+        looking = AdminLog(department)
         await noted(bench, looking)
-        assert sessions.with_roles("person-1f0c62b79a3d", "Ann", ("steward", "auditor"))
+        assert sessions.start_with_roles("person-1f0c62b79a3d", "Ann", ("steward", "auditor"))
         assert await noted(bench, looking) == ["steward"]
         assert await noted(bench, looking) == [""]
         sql = "SELECT actor FROM node_acts WHERE act = 'signed-in'"
-        found = query_ledger(service.node, sql)
+        found = query_ledger(department.node, sql)
         assert [actor for (actor,) in found] == ["person-1f0c62b79a3d"]
 
     run(tmp_path, scene)
@@ -91,14 +91,14 @@ def test_a_sign_in_to_the_pages_is_noted_under_the_name_of_the_person(tmp_path: 
 
 def test_a_stopping_node_notes_the_last_sign_ins(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
-        service = bench.provider
-        watching = asyncio.create_task(AdminLog(service).run())
+        department = bench.provider
+        watching = asyncio.create_task(AdminLog(department).run())
         await asyncio.sleep(0)
-        Sessions(service).with_roles("person-1f0c62b79a3d", "Ann", ("steward",))
+        Sessions(department).with_roles("person-1f0c62b79a3d", "Ann", ("steward",))
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
         sql = "SELECT actor FROM node_acts WHERE act = 'signed-in'"
-        found = query_ledger(service.node, sql)
+        found = query_ledger(department.node, sql)
         assert [actor for (actor,) in found] == ["person-1f0c62b79a3d"]
 
     run(tmp_path, scene)

@@ -9,7 +9,7 @@ from support.audit_tables import query_ledger
 
 from audit.openings import Opening, parse_openings
 from audit.reports.subject_counts import Recount, recount
-from contracts.grants import GrantAmend, GrantApprove, grant, tags_key
+from contracts.grants import GrantAmend, GrantApprove, get_grant, get_subject_tag_key
 from contracts.limits import Limits
 from integration.test_refused_exchanges import ONE, TWO, Bench, Row, run
 from node.roles import Role
@@ -30,11 +30,11 @@ async def served(bench: Bench, grant_id: bytes, where: object) -> str | None:
 
 async def shown(bench: Bench, path: str, *, role: Role = "auditor") -> httpx2.Response:
     """What the provider's node answers an auditor."""
-    service = bench.provider
+    department = bench.provider
     bench.put += 1
-    until_ms = service.node.clock.now_ms() + 60_000
-    secret = service.tokens.add(name=f"{role}-{bench.put}", role=role, expires_at_ms=until_ms)
-    transport = httpx2.ASGITransport(app=make_app(service))
+    until_ms = department.node.clock.now_ms() + 60_000
+    secret = department.tokens.add(name=f"{role}-{bench.put}", role=role, expires_at_ms=until_ms)
+    transport = httpx2.ASGITransport(app=make_app(department))
     async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
         return await client.get(path, headers={"Authorization": f"Bearer {secret}"})
 
@@ -51,7 +51,7 @@ async def recorded(bench: Bench, grant_id: bytes) -> None:
     """Once every exchange is acknowledged or void, and the denial is there: a node that stops waits
     for what it still has to record, and the other may be gone."""
     async for _ in bench.provider.node.events.heights(-1, certified=True):
-        known = grant(bench.provider.node.view(), grant_id)
+        known = get_grant(bench.provider.node.view(), grant_id)
         assert known is not None
         if known.acknowledged + known.voided == known.exchanges and bench.denials():
             return
@@ -71,7 +71,7 @@ def test_what_a_provider_shows_fits_its_receipts_and_betrays_a_lost_count(tmp_pa
         assert (group.opened, group.queries, group.subjects, group.subjects_max) == (3, 3, 2, 2)
         plain = await shown(bench, f"/v1/openings?{WHY}")
         assert b"SYN-" not in plain.content and plain.content.count(b"\n") == 3
-        key = tags_key(bench.provider.node.view(), grant_id, 1)
+        key = get_subject_tag_key(bench.provider.node.view(), grant_id, 1)
         assert key is not None
         count = b"n" + bench.provider.vault._identity.derive("subjects", key)
         bench.provider.vault._store.write({}, [count])
@@ -88,13 +88,13 @@ def test_a_lower_limit_than_was_used_lets_nobody_through(tmp_path: Path) -> None
     async def scene(bench: Bench) -> None:
         grant_id = await bench.granted(Row("", limits=Limits(subjects_max=2)))
         assert await served(bench, grant_id, TWO) is None
-        known = grant(bench.provider.node.view(), grant_id)
+        known = get_grant(bench.provider.node.view(), grant_id)
         assert known is not None
         lower = msgspec.structs.replace(known.request, limits=Limits(subjects_max=1))
         await bench.write(bench.consumer, "grant.amend", GrantAmend(grant_id, lower))
         await bench.write(bench.provider, "grant.approve", GrantApprove(grant_id, 2))
         async for _ in bench.consumer.node.events.heights(-1, certified=True):
-            known = grant(bench.consumer.node.view(), grant_id)
+            known = get_grant(bench.consumer.node.view(), grant_id)
             if known is not None and known.version == 2 and known.acknowledged:
                 break
         assert await served(bench, grant_id, ONE) == "subjects-exhausted"

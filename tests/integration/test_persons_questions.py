@@ -10,20 +10,20 @@ import pytest
 from support import id_tokens
 from support.console_client import Visiting, visiting
 
-from contracts.inquiries import QuestionAnswer, QuestionAsk, QuestionState, question
+from contracts.inquiries import InquiryOpen, InquiryReply, InquiryState, get_inquiry
 from integration.test_gateway import Pair, run
 from integration.test_people import opened
-from node.admin.dev import _put
+from node.admin.dev import _submit
 from node.credentials.tokens import Token
 from node.http.problems import Problem
 from node.http.routes import my_data
-from node.http.routes.oversight import answer_question
+from node.http.routes.oversight import reply_to_inquiry
 from node.http.schemas.sharing import Decision
 from node.http.submit import WriteOptions
 from node.peers.rpc import RpcError
 from node.privacy import inquiries, portal_grants, usage_index
-from node.privacy.access_log import TOLD
-from node.privacy.inquiries import TOPIC, PersonsQuestion
+from node.privacy.access_log import DETAILS_METHOD
+from node.privacy.inquiries import TOPIC, SubjectInquiry
 
 pytestmark = pytest.mark.slow
 
@@ -33,40 +33,40 @@ ADA, BEN = "SYN-0001", "SYN-0002"
 @pytest.fixture(autouse=True)
 def only_when_asked(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each node looks once as it begins. The tests say when it looks again."""
-    monkeypatch.setattr(usage_index, "LOOK_S", 3_600.0)
-    monkeypatch.setattr(portal_grants, "LOOK_S", 3_600.0)
+    monkeypatch.setattr(usage_index, "POLL_INTERVAL_S", 3_600.0)
+    monkeypatch.setattr(portal_grants, "POLL_INTERVAL_S", 3_600.0)
 
 
-async def asked_of(pair: Pair, about: PersonsQuestion) -> QuestionState:
+async def asked_of(pair: Pair, about: SubjectInquiry) -> InquiryState:
     """Let Ada ask the office. Returns the question as the office's ledger has it."""
-    said = await pair.consumer.asking.ask("registry", id_tokens.token(ADA), about)
+    said = await pair.consumer.inquiries.send_inquiry("registry", id_tokens.token(ADA), about)
     assert about.text not in said and ADA not in said
-    body = QuestionAsk("registry", TOPIC, None, 0, said)
-    question_id = await _put(pair.consumer, "question.ask", body, None)
+    body = InquiryOpen("registry", TOPIC, None, 0, said)
+    question_id = await _submit(pair.consumer, "inquiry.open", body, None)
     async for _ in pair.provider.node.events.heights(-1, certified=True):
-        known = question(pair.provider.node.view(), question_id)
+        known = get_inquiry(pair.provider.node.view(), question_id)
         if known is not None:
             return known
     raise AssertionError("the node stopped")
 
 
-async def certify(pair: Pair, known: QuestionState, said: str) -> None:
+async def certify(pair: Pair, known: InquiryState, said: str) -> None:
     """Write what the office says of its answer onto the ledger."""
-    await _put(pair.provider, "question.answer", QuestionAnswer(known.question_id, said), None)
+    await _submit(pair.provider, "inquiry.reply", InquiryReply(known.inquiry_id, said), None)
 
 
 @asynccontextmanager
-async def steward(pair: Pair, known: QuestionState) -> AsyncIterator[Visiting]:
+async def steward(pair: Pair, known: InquiryState) -> AsyncIterator[Visiting]:
     """Sign a steward of the office in, who answers a question or opens its page."""
     async with visiting(pair.provider, "steward") as visit:
-        yield partial(visit, f"/console/questions/{known.question_id.hex()}")
+        yield partial(visit, f"/console/inquiries/{known.inquiry_id.hex()}")
 
 
 def test_only_the_person_who_asked_gets_the_answer(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         await opened(pair)
-        portal, office = pair.consumer.asking, pair.provider.asking
-        asked = PersonsQuestion(
+        portal, office = pair.consumer.inquiries, pair.provider.inquiries
+        asked = SubjectInquiry(
             why="why",
             text="Why did you look?",
             grant_id=pair.grant_id,
@@ -77,15 +77,15 @@ def test_only_the_person_who_asked_gets_the_answer(tmp_path: Path) -> None:
             blinding=bytes(range(32)),
         )
         known = await asked_of(pair, asked)
-        held = office.held(known)
+        held = office.get_stored(known)
         assert held is not None
-        assert (held.identifiers, held.asked.question, held.case) == ((ADA,), asked, None)
+        assert (held.identifiers, held.thread.inquiry, held.case) == ((ADA,), asked, None)
 
         async def told(sign_in: str) -> list[str | None]:
-            return [each.answer for each in await portal.answers("registry", sign_in)]
+            return [each.reply for each in await portal.fetch_replies("registry", sign_in)]
 
-        said = await office.answer(known, held, "You had moved.")
-        await office.answer(known, held, "None of your business.")
+        said = await office.store_reply(known, held, "You had moved.")
+        await office.store_reply(known, held, "None of your business.")
         assert "moved" not in said
         assert await told(id_tokens.token(ADA)) == [None], "the ledger has no answer yet"
         await certify(pair, known, said)
@@ -99,7 +99,7 @@ def test_only_the_person_who_asked_gets_the_answer(tmp_path: Path) -> None:
         assert await told(id_tokens.token(BEN, represents=parent)) == []
         assert await told(id_tokens.token(ADA, aud="another portal")) == []
         with pytest.raises(RpcError, match="sign-in"):
-            await portal.ask("registry", id_tokens.token(ADA, auth_time=5), asked)
+            await portal.send_inquiry("registry", id_tokens.token(ADA, auth_time=5), asked)
 
     run(tmp_path, scene)
 
@@ -107,34 +107,34 @@ def test_only_the_person_who_asked_gets_the_answer(tmp_path: Path) -> None:
 def test_a_person_may_ask_again_once_she_has_answers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(inquiries, "QUESTIONS_MAX", 2)
+    monkeypatch.setattr(inquiries, "INQUIRIES_MAX", 2)
 
     async def scene(pair: Pair) -> None:
         await opened(pair)
-        portal, office = pair.consumer.asking, pair.provider.asking
+        portal, office = pair.consumer.inquiries, pair.provider.inquiries
         now_ms = pair.consumer.node.clock.now_ms()
 
-        async def ask(number: int) -> QuestionState:
+        async def ask(number: int) -> InquiryState:
             about = (pair.grant_id, bytes(32), None, 5, now_ms + number, bytes([number]) * 32)
-            return await asked_of(pair, PersonsQuestion("why", f"Question {number}", *about))
+            return await asked_of(pair, SubjectInquiry("why", f"Question {number}", *about))
 
         first, _ = [await ask(number) for number in (1, 2)]
-        with pytest.raises(RpcError, match="2 questions wait for an answer"):
+        with pytest.raises(RpcError, match="2 inquiries are already open"):
             await ask(3)
-        held = office.held(first)
+        held = office.get_stored(first)
         assert held is not None
-        await certify(pair, first, await office.answer(first, held, "You had moved."))
+        await certify(pair, first, await office.store_reply(first, held, "You had moved."))
         await ask(3)
-        shown = await portal.answers("registry", id_tokens.token(ADA))
-        assert [each.question.text for each in shown] == ["Question 3", "Question 2"]
+        shown = await portal.fetch_replies("registry", id_tokens.token(ADA))
+        assert [each.inquiry.text for each in shown] == ["Question 3", "Question 2"]
 
     run(tmp_path, scene)
 
 
-def plain(pair: Pair) -> PersonsQuestion:
+def plain(pair: Pair) -> SubjectInquiry:
     """Make a question about a use."""
     about = (pair.grant_id, bytes(32), None, 5, pair.consumer.node.clock.now_ms(), bytes(32))
-    return PersonsQuestion("why", "Why did you look?", *about)
+    return SubjectInquiry("why", "Why did you look?", *about)
 
 
 def test_the_answer_on_the_ledger_is_the_one_that_the_person_keeps(tmp_path: Path) -> None:
@@ -150,8 +150,8 @@ def test_the_answer_on_the_ledger_is_the_one_that_the_person_keeps(tmp_path: Pat
                 assert "You moved to Caf\xe9 Street." in page
             assert "Your answer was not sent." in page
             assert "None of your business.</textarea>" in page
-        answers = await pair.consumer.asking.answers("registry", id_tokens.token(ADA))
-        assert [each.answer for each in answers] == ["You moved to Caf\xe9 Street."]
+        answers = await pair.consumer.inquiries.fetch_replies("registry", id_tokens.token(ADA))
+        assert [each.reply for each in answers] == ["You moved to Caf\xe9 Street."]
 
     run(tmp_path, scene)
 
@@ -162,12 +162,12 @@ def test_an_answer_that_is_sent_twice_is_signed_once(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         await opened(pair)
         async with steward(pair, await asked_of(pair, plain(pair))) as send:
-            twice = (send(reason="You had moved.", once="k") for _ in range(2))
+            twice = (send(reason="You had moved.", idempotency_key="k") for _ in range(2))
             for page in await asyncio.gather(*twice):
                 assert page.status_code == 200
                 assert "You had moved." in page.text and "was not sent" not in page.text
-        answers = await pair.consumer.asking.answers("registry", id_tokens.token(ADA))
-        assert [each.answer for each in answers] == ["You had moved."]
+        answers = await pair.consumer.inquiries.fetch_replies("registry", id_tokens.token(ADA))
+        assert [each.reply for each in answers] == ["You had moved."]
 
     run(tmp_path, scene)
 
@@ -181,8 +181,8 @@ def test_an_answer_to_a_person_is_never_written_in_the_clear(tmp_path: Path) -> 
         token = Token("ann", "steward", "", 2**50)
         options = WriteOptions(wait="certified", dry_run=False, key=None)
         said = Decision(reason="Ada had moved.")
-        with pytest.raises(Problem, match="/console/questions/"):
-            await answer_question(pair.provider, token, known.question_id.hex(), said, options)
+        with pytest.raises(Problem, match="/console/inquiries/"):
+            await reply_to_inquiry(pair.provider, token, known.inquiry_id.hex(), said, options)
 
     run(tmp_path, scene)
 
@@ -191,7 +191,7 @@ def test_a_node_without_the_answer_says_that_another_one_has_it(tmp_path: Path) 
     async def scene(pair: Pair) -> None:
         await opened(pair)
         known = await asked_of(pair, plain(pair))
-        await certify(pair, known, inquiries.ANSWERED.format("07" * 32))
+        await certify(pair, known, inquiries.REPLY_LEDGER_TEXT.format("07" * 32))
         async with steward(pair, known) as send:
             page = await send()
         assert page.status_code == 200
@@ -210,15 +210,19 @@ def test_an_office_that_answers_drop_by_drop_keeps_no_list_from_a_person(
                 yield b"."
 
         await opened(pair)
-        monkeypatch.setattr(inquiries, "ASK_S", 0.2)
+        monkeypatch.setattr(inquiries, "RPC_TIMEOUT_S", 0.2)
         network = pair.provider.node.network
         assert network is not None
-        for method in (inquiries.ANSWERS, TOLD):
+        for method in (inquiries.REPLIES_METHOD, DETAILS_METHOD):
             monkeypatch.setitem(network._handlers, method, drip)  # type: ignore[index]
         async with asyncio.timeout(30):
-            assert await pair.consumer.asking.answers("registry", id_tokens.token(ADA)) == []
             assert (
-                await my_data._told(pair.consumer, id_tokens.token(ADA), "registry", [bytes(32)])
+                await pair.consumer.inquiries.fetch_replies("registry", id_tokens.token(ADA)) == []
+            )
+            assert (
+                await my_data._fetch_consumer_details(
+                    pair.consumer, id_tokens.token(ADA), "registry", [bytes(32)]
+                )
                 == {}
             )
 

@@ -15,11 +15,11 @@ from demo.cluster import free_ports
 from support import event_loop
 from support.canaries import betrayed, written
 
-from contracts.grants import grant
-from node.admin.dev import _found, _sample
+from contracts.grants import get_grant
+from node.admin.dev import _create_consortium, _set_up_sample_grant
 from node.config import load_config
 from node.exchange.consumer import DataRequest
-from node.server.wiring import running
+from node.server.wiring import run_node
 
 pytestmark = pytest.mark.slow
 
@@ -39,10 +39,12 @@ def test_no_planted_string_and_no_digest_of_one_is_on_a_nodes_disk(tmp_path: Pat
     async def play() -> None:
         async with asyncio.timeout(120), AsyncExitStack() as stack:
             registry, desk = [
-                await stack.enter_async_context(running(load_config(tmp_path / name / "node.toml")))
+                await stack.enter_async_context(
+                    run_node(load_config(tmp_path / name / "node.toml"))
+                )
                 for name in names
             ]
-            grant_id = bytes.fromhex(await _sample([registry, desk]))
+            grant_id = bytes.fromhex(await _set_up_sample_grant([registry, desk]))
 
             async def one(number: int) -> None:
                 wanted = DataRequest(
@@ -55,17 +57,17 @@ def test_no_planted_string_and_no_digest_of_one_is_on_a_nodes_disk(tmp_path: Pat
                 )
                 received = await desk.consumer.exchange(wanted, timeout_s=60.0)
                 with closing(received):
-                    [row] = received.answer().rows
+                    [row] = received.read_chunk().rows
                 assert row == (f"PLANT-{number:05}", f"Planted Person {number:05}", True)
 
             await asyncio.gather(*(one(number) for number in range(PEOPLE)))
             async for _ in desk.node.events.heights(-1, certified=True):
-                known = grant(desk.node.view(), grant_id)
+                known = get_grant(desk.node.view(), grant_id)
                 if known is not None and known.acknowledged == PEOPLE:
                     return
 
     port = free_ports(3)[0]
-    _found(tmp_path, names, f"127.0.0.1:{port}")
+    _create_consortium(tmp_path, names, f"127.0.0.1:{port}")
     with closing(sqlite3.connect(tmp_path / "registry" / SOURCE)) as db, db:
         db.executemany(
             "INSERT INTO residents VALUES (?, ?, '1987-06-05', 1)",

@@ -18,7 +18,7 @@ import pytest
 from demo.cluster import free_ports
 from support import event_loop
 
-from contracts.catalogue import DatasetOffer, DatasetWithdraw, dataset
+from contracts.catalogue import DatasetOffer, DatasetWithdraw, get_dataset
 from contracts.exchanges import Denial, Receipt, parse_item
 from contracts.grants import (
     GrantAccept,
@@ -26,7 +26,7 @@ from contracts.grants import (
     GrantDecision,
     GrantReply,
     GrantRequest,
-    grant,
+    get_grant,
 )
 from contracts.limits import Hours, Limits, Rate
 from ledger import store_keys
@@ -35,16 +35,16 @@ from ledger.blocks import parse_any_leaf
 from ledger.codec import Format, encode
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
-from node.admin.dev import YEAR_MS, _found, _put, _sample
+from node.admin.dev import YEAR_MS, _create_consortium, _set_up_sample_grant, _submit
 from node.config import load_config
 from node.credentials.tokens import Token
 from node.exchange.batcher import CertifiedItem, ReceiptTerms
 from node.exchange.consumer import DataRequest
 from node.exchange.errors import ExchangeRefused
 from node.exchange.response_builder import NO_SUBJECTS
-from node.http.routes.exchanges import exchange, requested
+from node.http.routes.exchanges import create_exchange, search_exchanges
 from node.http.schemas.sharing import DryRunResult, ExchangeRequestBody
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.department import Department
 
 PURPOSE = "dpv:ResearchAndDevelopment"
@@ -71,7 +71,7 @@ class Row:
 
 
 OTHERS = {
-    "archive": DatasetOffer("archive", "sensitive", "conditional", True, carried="elsewhere"),
+    "archive": DatasetOffer("archive", "sensitive", "conditional", True, delivery="external"),
     "replaced": DatasetOffer("replaced", "personal", "conditional", True),
 }
 """Datasets that are published beside the sample's."""
@@ -83,7 +83,7 @@ TABLE = (
     Row("grant-revoked", acts=("approve", "revoke")),
     Row("grant-withdrawn", acts=("approve", "withdraw")),
     Row("grant-not-started"),
-    Row("carried-elsewhere", dataset="archive"),
+    Row("delivered-externally", dataset="archive"),
     Row("dataset-withdrawn", acts=("approve", "dataset-withdraw"), dataset="replaced"),
     Row("exchanges-exhausted", limits=Limits(exchanges_max=1), served=1),
     Row("rows-exhausted", limits=Limits(rows_max=1), where=TWO),
@@ -91,7 +91,7 @@ TABLE = (
     Row("rate-exceeded", limits=Limits(rate=Rate(1, 31 * 86_400_000)), served=1),
     Row("outside-hours"),
     Row("purpose-mismatch", purpose="dpv:ScientificResearch"),
-    Row("not-granted-field", fields=("born",)),
+    Row("field-not-granted", fields=("born",)),
     Row("subjects-not-named", limits=Limits(subjects_named=True), where={}),
     Row("subjects-not-named", limits=Limits(subjects_named=True), where={"id_number": {">": "S"}}),
     Row("subjects-exhausted", limits=Limits(subjects_max=1), where=TWO),
@@ -108,26 +108,26 @@ class Bench:
     def __init__(self, provider: Department, consumer: Department, plain: bytes) -> None:
         self.provider = provider
         self.consumer = consumer
-        known = grant(provider.node.view(), plain)
+        known = get_grant(provider.node.view(), plain)
         assert known is not None
         self.plain = known.request
         self.plain_id = plain
         self.put = 0
 
-    async def write(self, service: Department, kind: str, body: Format) -> bytes:
+    async def write(self, department: Department, kind: str, body: Format) -> bytes:
         self.put += 1
-        return await _put(service, kind, body, f"{kind}-{self.put}")
+        return await _submit(department, kind, body, f"{kind}-{self.put}")
 
     async def publish(self, offer: DatasetOffer, kind: str = "dataset.publish") -> None:
         """A dataset that is described as the sample's is."""
         node = self.provider.node
-        offered = dataset(node.view(), node.department, "residents")
+        offered = get_dataset(node.view(), node.department, "residents")
         assert offered is not None
         place = node.store.get(store_keys.document_key(offered.document))
         assert place is not None
         index = LeafIndex(store_keys.read_number(place))
         document = node.store.get(store_keys.attached_key(index))
-        await _put(self.provider, kind, offer, offer.name, document=document)
+        await _submit(self.provider, kind, offer, offer.name, document=document)
 
     async def granted(self, row: Row) -> bytes:
         """The row's grant, after what was done about it."""
@@ -187,7 +187,7 @@ class Bench:
             fields=None if row.fields is None else list(row.fields),
         )
         token = Token("tester", "app", "", 0)
-        verdict = await exchange(self.consumer, token, wanted, dry_run=True)
+        verdict = await create_exchange(self.consumer, token, wanted, dry_run=True)
         assert isinstance(verdict, DryRunResult)
         assert verdict.allowed == (verdict.code is None)
         return verdict.code
@@ -195,7 +195,7 @@ class Bench:
     def kept(self, grant_id: bytes) -> list[str]:
         """The codes under which the consumer finds its refused exchanges by their case."""
         token = Token("tester", "auditor", "", 0)
-        page = requested(self.consumer, token, "case", None, after=b"", limit=100)
+        page = search_exchanges(self.consumer, token, "case", None, after=b"", limit=100)
         mine = [each for each in page.items if each.grant_id == grant_id.hex()]
         return [each.failure.code for each in mine if each.failure is not None]
 
@@ -234,14 +234,14 @@ def run(folder: Path, scene: Callable[[Bench], Awaitable[None]]) -> None:
     async def play() -> None:
         async with asyncio.timeout(120), AsyncExitStack() as stack:
             services = [
-                await stack.enter_async_context(running(load_config(folder / name / "node.toml")))
+                await stack.enter_async_context(run_node(load_config(folder / name / "node.toml")))
                 for name in names
             ]
-            plain = bytes.fromhex(await _sample(services))
+            plain = bytes.fromhex(await _set_up_sample_grant(services))
             await scene(Bench(services[0], services[1], plain))
             await services[0].provider.stop()  # while both can still certify its denials
 
-    _found(folder, names, f"127.0.0.1:{port}")
+    _create_consortium(folder, names, f"127.0.0.1:{port}")
     event_loop.run(play())
 
 
@@ -254,7 +254,7 @@ def test_every_refusal_of_the_table_has_its_code_and_is_recorded(tmp_path: Path)
                 row = Row(row.code, Limits(hours=Hours(*_far_from(minute), "+00:00")))
             grant_id = await bench.granted(row)
             async for _ in bench.consumer.node.events.heights(-1, certified=True):
-                if grant(bench.consumer.node.view(), grant_id) == grant(
+                if get_grant(bench.consumer.node.view(), grant_id) == get_grant(
                     bench.provider.node.view(), grant_id
                 ):
                     break
@@ -282,7 +282,7 @@ def test_what_the_data_refuses_counts_like_an_answer(tmp_path: Path) -> None:
         limits = Limits(subjects_max=1, rate=Rate(3, 31 * 86_400_000))
         grant_id = await bench.granted(Row("", limits=limits))
         others = {"id_number": {">": "S"}}
-        refused = (Row("subjects-exhausted", where=others), Row("source-misbehaved"))
+        refused = (Row("subjects-exhausted", where=others), Row("source-invalid-data"))
         assert await bench.ask(refused[0], grant_id) == refused[0].code
         assert await bench.ask(Row(""), grant_id) is None
         source = bench.provider.node.config.base / "residents.db"
@@ -292,7 +292,7 @@ def test_what_the_data_refuses_counts_like_an_answer(tmp_path: Path) -> None:
         for row in (*refused, Row("")):
             assert await bench.ask(row, grant_id) == RATE
         async for _ in bench.provider.node.events.heights(-1, certified=True):
-            known = grant(bench.provider.node.view(), grant_id)
+            known = get_grant(bench.provider.node.view(), grant_id)
             assert known is not None and known.exchanges == 3
             if known.voided == 2 and known.denied >= 3:
                 break
@@ -311,12 +311,12 @@ def test_a_source_without_its_table_uses_up_no_grant(tmp_path: Path) -> None:
                 database.execute(f"ALTER TABLE {old} RENAME TO {new}")
             for person in ("SYN-0002", "SYN-0003", "SYN-0004") if new == "moved" else ():
                 row = Row("", where={"id_number": person})
-                assert await bench.ask(row, grant_id) == "source-misbehaved"
+                assert await bench.ask(row, grant_id) == "source-invalid-data"
         assert await bench.ask(Row(""), grant_id) is None
-        known = grant(bench.provider.node.view(), grant_id)
+        known = get_grant(bench.provider.node.view(), grant_id)
         assert known is not None and known.exchanges == 1
         await bench.provider.provider.stop()  # records at once what it counts for a minute
-        assert bench.denials() == [(grant_id, "source-misbehaved")] * 3
+        assert bench.denials() == [(grant_id, "source-invalid-data")] * 3
 
     run(tmp_path, scene)
 
@@ -328,7 +328,7 @@ def test_a_burst_passes_no_limit_and_its_refusals_tell_only_the_limit(
     """Half of the questions match 10 rows, half 11, which a receipt counts as 20."""
     limit = 50
     if another_node_uses_the_grant:  # then this node's reservations do not show it
-        monkeypatch.setattr("node.exchange.reservations.exhausted", lambda *_, **__: None)
+        monkeypatch.setattr("node.exchange.reservations.check_limits", lambda *_, **__: None)
 
     async def scene(bench: Bench) -> None:
         known = [f"SYN-8{number:03}" for number in range(11)]
@@ -363,7 +363,7 @@ def test_a_burst_passes_no_limit_and_its_refusals_tell_only_the_limit(
             f"rows-exhausted: grant {grant_id.hex()[:16]}… allows {limit} rows in all"
         }
         async for _ in bench.provider.node.events.heights(-1, certified=True):
-            found = grant(bench.provider.node.view(), grant_id)
+            found = get_grant(bench.provider.node.view(), grant_id)
             assert found is not None and found.rows <= limit
             if found.exchanges - found.voided == answers.count(None):
                 break
@@ -378,9 +378,9 @@ def test_receipts_beyond_a_limit_cost_no_blocks(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
         limits = Limits(rate=Rate(5, 31 * 86_400_000), rows_max=100)
         grant_id = await bench.granted(Row("", limits=limits))
-        known = grant(bench.provider.node.view(), grant_id)
+        known = get_grant(bench.provider.node.view(), grant_id)
         assert known is not None
-        await bench.provider.provider.tag_keys.of(known)
+        await bench.provider.provider.tag_keys.get_or_create(known)
         right = ReceiptTerms(1, bench.plain.purpose, bench.plain.legal_basis, subjects_epoch=1)
         before = bench.provider.node.events.height
         waiting = []
@@ -391,7 +391,7 @@ def test_receipts_beyond_a_limit_cost_no_blocks(tmp_path: Path) -> None:
             )
             waiting.append(
                 bench.provider.provider._certifier._batcher.add(
-                    grant_id, encode(receipt), rows=count, size_bytes=1, right=right
+                    grant_id, encode(receipt), rows=count, size_bytes=1, terms=right
                 )
             )
         outcomes = await asyncio.gather(*waiting)
@@ -408,8 +408,10 @@ def test_a_field_that_is_not_granted_is_not_taken_from_a_provider_that_serves_it
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def scene(bench: Bench) -> None:
-        monkeypatch.setattr("node.exchange.authorizer.admissible", lambda *_, **__: None)
-        row = Row("not-granted-field", fields=("id_number", "born"))
+        monkeypatch.setattr(
+            "node.exchange.authorizer.check_exchange_request", lambda *_, **__: None
+        )
+        row = Row("field-not-granted", fields=("id_number", "born"))
         assert await bench.ask(row, bench.plain_id) == row.code
         assert bench.denials() == [], "the provider has refused nothing"
 

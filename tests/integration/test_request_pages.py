@@ -9,12 +9,12 @@ from support.console_client import visiting
 from contracts.calendars import DAY_MS
 from contracts.catalogue import DatasetOffer, DatasetWithdraw
 from contracts.emergencies import EmergencyStart
-from contracts.inquiries import QuestionAsk
+from contracts.inquiries import InquiryOpen
 from contracts.limits import Limits
 from integration.test_refused_exchanges import Bench, run
 from node.console import grant_cache
-from node.console.grant_cache import OpenGrants
-from node.http.pagination import snapshot_of
+from node.console.grant_cache import GrantCache
+from node.http.pagination import open_snapshot
 
 
 def emergency(bench: Bench) -> EmergencyStart:
@@ -72,9 +72,9 @@ def test_grants_that_are_over_hide_no_request(
         await bench.write(bench.consumer, "emergency.start", emergency(bench))
         asked = await bench.write(bench.consumer, "grant.request", bench.plain)
         over_ms = bench.plain.valid_until_ms
-        with snapshot_of(bench.provider) as view:
+        with open_snapshot(bench.provider) as view:
             times = {"now_ms": over_ms, "until_ms": over_ms + 1}
-            [found] = OpenGrants().of(view, "registry", **times)
+            [found] = GrantCache().of(view, "registry", **times)
             assert found.grant_id == asked
 
     run(tmp_path, scene)
@@ -82,10 +82,10 @@ def test_grants_that_are_over_hide_no_request(
 
 def test_the_second_answer_to_a_question_stays_with_its_author(tmp_path: Path) -> None:
     async def scene(bench: Bench) -> None:
-        why = QuestionAsk("registry", "rate", None, 0, "Why so many?")
-        asked = await bench.write(bench.consumer, "question.ask", why)
+        why = InquiryOpen("registry", "rate", None, 0, "Why so many?")
+        asked = await bench.write(bench.consumer, "inquiry.open", why)
         async with visiting(bench.provider, "steward") as visit:
-            path = f"/console/questions/{asked.hex()}"
+            path = f"/console/inquiries/{asked.hex()}"
             assert "<textarea" not in (await visit(path, reason="A census.")).text
             page = (await visit(path, reason="An error.")).text
             assert "A census." in page and "An error.</textarea>" in page

@@ -23,7 +23,7 @@ from node.http.schemas.sharing import WriteResult
 from node.http.submit import WriteOptions, write
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.department import Department
 
 pytestmark = pytest.mark.slow
@@ -66,14 +66,14 @@ def found(folder: Path, *departments: str) -> list[Path]:
 @asynccontextmanager
 async def a_node(folder: Path) -> AsyncIterator[Department]:
     (configuration,) = found(folder, "housing")
-    async with running(load_config(configuration)) as service:
-        while await service.node.read_barrier(timeout_s=20) is None:
+    async with run_node(load_config(configuration)) as department:
+        while await department.node.read_barrier(timeout_s=20) is None:
             await asyncio.sleep(0)
-        yield service
+        yield department
 
 
-def author_before_a_restart(service: Department) -> RecordSigner:
-    node = service.node
+def author_before_a_restart(department: Department) -> RecordSigner:
+    node = department.node
     return RecordSigner(
         ledger_id=node.ledger_id,
         department=node.department,
@@ -83,25 +83,25 @@ def author_before_a_restart(service: Department) -> RecordSigner:
     )
 
 
-async def retry(service: Department, key: str) -> WriteResult:
+async def retry(department: Department, key: str) -> WriteResult:
     options = WriteOptions(wait="certified", dry_run=False, key=key)
     written = await write(
-        service, STEWARD, options, kind=DRAFT.kind, body=DRAFT.body, document=DRAFT.document
+        department, STEWARD, options, kind=DRAFT.kind, body=DRAFT.body, document=DRAFT.document
     )
     assert isinstance(written, WriteResult)
     return written
 
 
 async def _retry_while_the_first_try_is_on_its_way(folder: Path) -> None:
-    async with a_node(folder) as service:
-        first = author_before_a_restart(service).build(DRAFT, idempotency=(STEWARD.name, "k"))
+    async with a_node(folder) as department:
+        first = author_before_a_restart(department).build(DRAFT, idempotency=(STEWARD.name, "k"))
         outcome, written = await asyncio.gather(
-            service.node.submit(first.to_bytes(), wait="certified", timeout_s=20),
-            retry(service, "k"),
+            department.node.submit(first.to_bytes(), wait="certified", timeout_s=20),
+            retry(department, "k"),
         )
         assert isinstance(outcome, ports.Accepted)
         assert written.record_id == first.record_id.hex() and written.certified
-        assert await retry(service, "k") == written
+        assert await retry(department, "k") == written
 
 
 def test_a_retry_meets_a_first_try_of_before_a_restart_that_is_on_its_way(tmp_path: Path) -> None:
@@ -110,15 +110,15 @@ def test_a_retry_meets_a_first_try_of_before_a_restart_that_is_on_its_way(tmp_pa
 
 async def _stop_without_a_majority(folder: Path) -> None:
     configuration, _ = found(folder, "housing", "tourism")
-    async with running(load_config(configuration)) as service:
-        record = service.author.build(DRAFT)
+    async with run_node(load_config(configuration)) as department:
+        record = department.signer.build(DRAFT)
         waiting = asyncio.gather(
-            service.node.submit(record.to_bytes(), wait="certified", timeout_s=None),
-            service.node.read_barrier(timeout_s=60),
+            department.node.submit(record.to_bytes(), wait="certified", timeout_s=None),
+            department.node.read_barrier(timeout_s=60),
         )
         await asyncio.sleep(0)
-        service.node.events.stop()
-        late = service.node.submit(record.to_bytes(), wait="certified", timeout_s=60)
+        department.node.events.stop()
+        late = department.node.submit(record.to_bytes(), wait="certified", timeout_s=60)
         async with asyncio.timeout(20):
             assert await waiting == [OutcomeUnknown(record.record_id), None]
             assert await late == OutcomeUnknown(record.record_id)

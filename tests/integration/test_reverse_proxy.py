@@ -133,11 +133,11 @@ def test_node_sees_the_public_url_and_clients_cannot_forge_it(proxy: Proxy) -> N
     with proxy.client() as client:
         assert f"{proxy.url}/v1/openapi.json" in client.get("/docs", headers=forged).text
         form = {"secret": proxy.node.tokens["steward"]}
-        response = client.post("/console/waiting?lang=en", data=form, headers=SAME_ORIGIN | forged)
-        assert response.headers["Location"].startswith("/console/waiting")
+        response = client.post("/console/inbox?lang=en", data=form, headers=SAME_ORIGIN | forged)
+        assert response.headers["Location"].startswith("/console/inbox")
         cookies = response.headers.get_list("Set-Cookie")
         assert len(cookies) == 2 and all("; Secure" in cookie for cookie in cookies)
-        assert client.get("/console/waiting").status_code == 200
+        assert client.get("/console/inbox").status_code == 200
 
 
 def test_access_log_omits_query_strings(proxy: Proxy) -> None:

@@ -134,7 +134,9 @@ def test_sources_come_and_go_while_a_node_runs_and_those_that_do_not_open_are_na
         made.configure("housing", {"dataset": "flats", "kind": "csv", "path": "flats.csv"})
         assert "sources.flats" in unfit(node)
         made.start()
-        wait_for(lambda: "source-unfit: sources.flats" in shown("alarms"), "the missing file")
+        wait_for(
+            lambda: "source-incompatible: sources.flats" in shown("alarms"), "the missing file"
+        )
         (node.folder / "flats.csv").write_text("number\n1\n")
         wait_for(lambda: shown("alarms") == "[]", "the file to be seen")
         right = (node.folder / "node.toml").read_text()
@@ -164,7 +166,7 @@ def test_sources_come_and_go_while_a_node_runs_and_those_that_do_not_open_are_na
         decided = {"classification": "public", "sharing": "open"}
         node.client("steward").post("/v1/datasets", proposed | decided)
         wait_for(lambda: "number is published as date" in shown("alarms"), "the misfit")
-        assert "rents cannot hand over the field number" in unfit(node)
+        assert "rents cannot serve the field number" in unfit(node)
         (node.folder / "tokens.json").chmod(0o644)
         reload()
         wait_for(lambda: "can be read by others" in shown("alarms"), "the open token file")
@@ -176,7 +178,7 @@ def test_a_node_that_starts_alone_says_what_it_waits_for_and_joins(tmp_path: Pat
     """Two nodes elect a leader. Genesis lets one voter lie, so all three have to sign."""
     made = Cluster(tmp_path, TITLES)
     try:
-        found_here(made, (Setting("lying-voters", 1),))
+        found_here(made, (Setting("byzantine-voters", 1),))
         alone = made["housing"]
         alone.start()
 
@@ -197,7 +199,7 @@ def test_a_node_that_starts_alone_says_what_it_waits_for_and_joins(tmp_path: Pat
         config = alone.folder / "node.toml"
         right = config.read_text()
         config.write_text(right.replace(f":{alone.rpc_port}", f":{made.spare_ports[0]}"))
-        assert "unless something forwards that port" in doctor(alone)["address"][0]["remedy"]
+        assert "unless that port is forwarded" in doctor(alone)["address"][0]["remedy"]
         alone.start()
         wait_for(lambda: waits("and none reaches it"), "the node to say that its port is wrong")
         alone.stop()
@@ -240,11 +242,11 @@ def test_the_doctor_and_the_node_give_one_verdict(tmp_path: Path) -> None:
         assert "revoke old" in doctor(node)["tokens"][0]["remedy"]
         assert node.process is not None
         node.process.send_signal(signal.SIGSTOP)
-        assert "it hangs" in doctor(node)["node"][0]["text"]
+        assert "does not respond" in doctor(node)["node"][0]["text"]
         node.process.send_signal(signal.SIGCONT)
         node.stop()
         checks = doctor(node)
-        assert "does not run" in checks["node"][0]["text"]
+        assert "is not running" in checks["node"][0]["text"]
         assert "tourism at" in checks["peers"][0]["text"]
     finally:
         made.close()

@@ -13,19 +13,19 @@ from support.in_process_cluster import found_here
 
 from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.exchanges import subjects_root
-from contracts.grants import Grant, GrantRequest, grant, tags_key
+from contracts.grants import Grant, GrantRequest, get_grant, get_subject_tag_key
 from contracts.limits import Limits
-from contracts.subjects import proved_tag, subject_tag
+from contracts.subjects import subject_tag, verify_tag_proof
 from integration.test_gateway import Pair, run
 from integration.test_refused_exchanges import Bench, Row
 from integration.test_refused_exchanges import run as asked_of
 from ledger.codec import encode
-from node.admin.dev import _put
+from node.admin.dev import _submit
 from node.config import load_config
 from node.exchange import subject_tags
 from node.exchange.vault import ConsumerEntry, ProviderEntry, SubjectTag, TagKey
 from node.peers.rpc import RpcError
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.department import Department
 
 pytestmark = pytest.mark.slow
@@ -33,9 +33,9 @@ pytestmark = pytest.mark.slow
 ADA, EVE = "SYN-0001", "SYN-0002"
 
 
-def known_to(service: Department, grant_id: bytes) -> Grant:
+def known_to(department: Department, grant_id: bytes) -> Grant:
     """The grant as a node has it."""
-    known = grant(service.node.view(), grant_id)
+    known = get_grant(department.node.view(), grant_id)
     assert known is not None
     return known
 
@@ -45,13 +45,13 @@ def test_a_consumer_takes_nothing_whose_receipt_is_about_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, people: list[str]
 ) -> None:
     async def scene(pair: Pair) -> None:
-        honest = pair.provider.vault.tags
+        honest = pair.provider.vault.tag_subjects
 
         def lying(key: TagKey, asked: Sequence[str], **more: Any) -> list[SubjectTag]:
             assert asked == (ADA,)
             return honest(key, people, **more)
 
-        monkeypatch.setattr(pair.provider.vault, "tags", lying)
+        monkeypatch.setattr(pair.provider.vault, "tag_subjects", lying)
         assert await pair.refused({"id_number": ADA}) == "receipt-mismatch"
         monkeypatch.undo()
         (await pair.exchange({"id_number": ADA})).close()
@@ -72,7 +72,9 @@ def test_a_refusal_that_the_data_causes_has_the_tags_of_those_asked_about(tmp_pa
         [receipt] = pair.receipts()
         opened = pair.provider.vault.get(receipt.exchange_id)
         assert isinstance(opened, ProviderEntry)
-        key = await pair.provider.provider.tag_keys.of(known_to(pair.provider, pair.grant_id))
+        key = await pair.provider.provider.tag_keys.get_or_create(
+            known_to(pair.provider, pair.grant_id)
+        )
         tags = {subject_tag(key.prover, pair.grant_id, each) for each in (ADA, EVE)}
         assert set(opened.subject_tags) == tags
 
@@ -84,10 +86,10 @@ def test_a_consumer_can_show_whom_a_receipt_is_about_if_its_provider_cannot(tmp_
         received = await pair.exchange({"id_number": ADA})
         received.close()
         kept = pair.consumer.vault.get(received.exchange_id)
-        key = tags_key(pair.consumer.node.view(), pair.grant_id, 1)
+        key = get_subject_tag_key(pair.consumer.node.view(), pair.grant_id, 1)
         assert isinstance(kept, ConsumerEntry) and key is not None
         assert kept.tag_proofs is not None and kept.subjects_blinding is not None
-        tag = proved_tag(key, pair.grant_id, ADA, kept.tag_proofs)
+        tag = verify_tag_proof(key, pair.grant_id, ADA, kept.tag_proofs)
         assert tag is not None
         [receipt] = pair.receipts()
         of = (pair.consumer.node.ledger_id, kept.subjects_blinding, [tag])
@@ -103,10 +105,12 @@ def test_a_provider_cannot_pass_by_the_tags_of_data_that_it_carries_itself(
     async def scene(bench: Bench) -> None:
         row = Row("", dataset="archive")
         grant_id = await bench.granted(row)
-        sources = bench.provider.provider._preparer._sources
+        sources = bench.provider.provider._builder._sources
         source = sources.for_dataset("residents")
         monkeypatch.setattr(sources, "for_dataset", lambda _: source)
-        monkeypatch.setattr("node.exchange.authorizer.admissible", lambda *_, **__: None)
+        monkeypatch.setattr(
+            "node.exchange.authorizer.check_exchange_request", lambda *_, **__: None
+        )
         assert await bench.ask(row, grant_id) == "receipt-mismatch"
 
     asked_of(tmp_path, scene)
@@ -116,13 +120,13 @@ def test_a_lost_key_begins_a_new_epoch_in_the_open(tmp_path: Path) -> None:
     async def scene(pair: Pair) -> None:
         provider = pair.provider
         (await pair.exchange({"id_number": ADA})).close()
-        first = await provider.provider.tag_keys.of(known_to(provider, pair.grant_id))
+        first = await provider.provider.tag_keys.get_or_create(known_to(provider, pair.grant_id))
         provider.vault._store.write({}, [b"k" + first.prover.public_key])
         (await pair.exchange({"id_number": ADA})).close()
         assert known_to(provider, pair.grant_id).subjects_epoch == 1, "memory still had it"
-        provider.provider.tag_keys._held[pair.grant_id] = TagKey(bytes(32), 0, first.prover)
+        provider.provider.tag_keys._cache[pair.grant_id] = TagKey(bytes(32), 0, first.prover)
         (await pair.exchange({"id_number": ADA})).close()
-        second = await provider.provider.tag_keys.of(known_to(provider, pair.grant_id))
+        second = await provider.provider.tag_keys.get_or_create(known_to(provider, pair.grant_id))
         assert (first.epoch, second.epoch) == (1, 2)
         assert first.prover.public_key != second.prover.public_key
 
@@ -134,7 +138,7 @@ async def asked_for(services: Sequence[Department]) -> bytes:
     registry, desk = services
     described = Description("Residents", "", (Field("id_number", "text", "who"),), "id_number")
     offer = DatasetOffer("residents", "personal", "conditional", True)
-    await _put(registry, "dataset.publish", offer, "offer", document=encode(described))
+    await _submit(registry, "dataset.publish", offer, "offer", document=encode(described))
     now_ms = desk.node.clock.now_ms()
     wanted = GrantRequest(
         provider="registry",
@@ -149,7 +153,7 @@ async def asked_for(services: Sequence[Department]) -> bytes:
         limits=Limits(),
         onward=False,
     )
-    return await _put(desk, "grant.request", wanted, "request")
+    return await _submit(desk, "grant.request", wanted, "request")
 
 
 def test_all_nodes_of_a_department_have_the_same_key(
@@ -163,35 +167,35 @@ def test_all_nodes_of_a_department_have_the_same_key(
     async def scene(stack: AsyncExitStack) -> None:
         folders = [cluster[name].folder for name in titles]
         desk, one = [
-            await stack.enter_async_context(running(load_config(folder / "node.toml")))
+            await stack.enter_async_context(run_node(load_config(folder / "node.toml")))
             for folder in folders[:2]
         ]
-        async with running(load_config(folders[2] / "node.toml")) as other:
+        async with run_node(load_config(folders[2] / "node.toml")) as other:
             grant_id = await asked_for((one, desk))
             async for _ in other.node.events.heights(-1, certified=True):
-                if grant(other.node.view(), grant_id) is not None:
+                if get_grant(other.node.view(), grant_id) is not None:
                     break
             keys = [each.provider.tag_keys for each in (one, other)]
             known = known_to(one, grant_id)
-            both = await asyncio.gather(*(each.of(known) for each in keys))
+            both = await asyncio.gather(*(each.get_or_create(known) for each in keys))
             public_key = both[0].prover.public_key
             assert {(each.epoch, each.prover.public_key) for each in both} == {(1, public_key)}
             name = b"k" + public_key
             one.vault._store.write({}, [name])
-            keys[0]._held[grant_id] = TagKey(grant_id, 0, both[0].prover)
+            keys[0]._cache[grant_id] = TagKey(grant_id, 0, both[0].prover)
             known = known_to(one, grant_id)
-            again = await keys[0].of(known)
-            assert again.prover.public_key == public_key and one.vault.tag_key(public_key)
+            again = await keys[0].get_or_create(known)
+            assert again.prover.public_key == public_key and one.vault.get_tag_key(public_key)
             one.vault._store.write({}, [name])
-            keys[0]._held[grant_id] = TagKey(grant_id, 0, both[0].prover)
+            keys[0]._cache[grant_id] = TagKey(grant_id, 0, both[0].prover)
             with monkeypatch.context() as hosted:  # by a node that does not serve this guest
                 hosted.setattr(subject_tags, "method_at", lambda *_: "tag-key/registry")
-                second = await keys[0].of(known)
+                second = await keys[0].get_or_create(known)
             assert second.epoch == 2
             one.vault._store.write({}, [b"k" + second.prover.public_key])
-            keys[0]._held[grant_id] = TagKey(grant_id, 0, both[0].prover)
-        with pytest.raises(RpcError, match="subjects-key-away"):
-            await keys[0].of(known)
+            keys[0]._cache[grant_id] = TagKey(grant_id, 0, both[0].prover)
+        with pytest.raises(RpcError, match="tag-key-unavailable"):
+            await keys[0].get_or_create(known)
         assert known_to(one, grant_id).subjects_epoch == 2
 
     async def play() -> None:

@@ -12,7 +12,7 @@ from support import event_loop
 from contracts.catalogue import DatasetOffer
 from integration.test_retries import DRAFT, a_node
 from node.credentials.record_signer import UnsignedRecord
-from node.errors import InternalFault
+from node.errors import InternalError
 from node.system.logs import LINES_A_MINUTE
 from node.tasks.department import Department
 
@@ -22,12 +22,12 @@ def offer(name: str) -> UnsignedRecord:
 
 
 async def _fault(folder: Path, give: Callable[[Department], Awaitable[object]]) -> None:
-    async with a_node(folder) as service:
-        await give(service)
+    async with a_node(folder) as department:
+        await give(department)
         async with asyncio.timeout(20):
-            error = await service.node.failed
-        assert isinstance(error, InternalFault)
-        assert str(error) == "MemoryError: none left" and "Start it again" in error.remedy
+            error = await department.node.failed
+        assert isinstance(error, InternalError)
+        assert str(error) == "MemoryError: none left" and "Restart the node" in error.remedy
 
 
 def test_a_fault_that_nobody_foresaw_ends_the_node(
@@ -36,14 +36,14 @@ def test_a_fault_that_nobody_foresaw_ends_the_node(
     def none_left(*_: object, **__: object) -> None:
         raise MemoryError("none left")
 
-    async def tick(service: Department) -> None:
-        monkeypatch.setattr(service.node.replica, "tick", none_left)
+    async def tick(department: Department) -> None:
+        monkeypatch.setattr(department.node.replica, "tick", none_left)
 
-    async def submit(service: Department) -> None:
-        monkeypatch.setattr(service.node.replica, "submit", none_left)
+    async def submit(department: Department) -> None:
+        monkeypatch.setattr(department.node.replica, "submit", none_left)
         with pytest.raises(MemoryError):
-            record = service.author.build(offer("homes"))
-            await service.node.submit(record.to_bytes(), wait="certified", timeout_s=20)
+            record = department.signer.build(offer("homes"))
+            await department.node.submit(record.to_bytes(), wait="certified", timeout_s=20)
 
     event_loop.run(_fault(tmp_path / "tick", tick))
     event_loop.run(_fault(tmp_path / "submit", submit))
@@ -51,11 +51,11 @@ def test_a_fault_that_nobody_foresaw_ends_the_node(
 
 def test_a_member_cannot_fill_the_log(tmp_path: Path) -> None:
     async def flood() -> None:
-        async with a_node(tmp_path) as service:
+        async with a_node(tmp_path) as department:
             for _ in range(1_000):
-                service.node._transport.on_message(b"a" * 32, b"no message")
-                service.node._transport.on_connected(b"a" * 32, 1)
-            service.node._transport.on_message(b"b" * 32, b"no message")
+                department.node._transport.on_message(b"a" * 32, b"no message")
+                department.node._transport.on_connected(b"a" * 32, 1)
+            department.node._transport.on_message(b"b" * 32, b"no message")
 
     with capture_logs() as lines:
         event_loop.run(flood())

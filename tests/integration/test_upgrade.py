@@ -34,10 +34,10 @@ TITLES = {
 def next_version(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, ...]:
     """Returns the beginning of a command that runs the next version."""
     consortium, catalog = "contracts/consortium.py", "contracts/catalogue.py"
-    first, last = "\nSETTINGS: dict[str, SettingRule] = {\n", '    carried: Carried = "nodes"\n'
+    first, last = "\nSETTINGS: dict[str, SettingRule] = {\n", '    delivery: Delivery = "nodes"\n'
     return changed_version(
         tmp_path_factory.mktemp("next-version"),
-        (consortium, "\nRULES_KNOWN = 1\n", "\nRULES_KNOWN = 2\n"),
+        (consortium, "\nRULES_SUPPORTED = 1\n", "\nRULES_SUPPORTED = 2\n"),
         (consortium, first, f'{first}    "later": SettingRule(7, 0, 9, "new", since=2),\n'),
         (catalog, last, f'{last}    licence: str = ""\n    later = (2,)\n'),
     )
@@ -67,7 +67,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Cluster]
 
 def waits_for(department: Department) -> str:
     try:
-        return str(department.client("operator").get("/v1/status")["waits_for"])
+        return str(department.client("operator").get("/v1/status")["not_ready_reason"])
     except Failure:  # it is still starting
         return ""
 
@@ -92,7 +92,7 @@ def test_nodes_are_updated_one_by_one_and_the_rules_change_under_load(
         load.wait_for_more(20)
     decided(cluster, by=(*updated, late), action="change-setting", name="rules-notice-ms", value=0)
     assert "later" not in settings(cluster["health"])
-    decided(cluster, by=(*updated, late), action="raise-rules", number=2)
+    decided(cluster, by=(*updated, late), action="upgrade-rules", number=2)
     wait_for(lambda: settings(cluster["health"])["rules"] == 2, "the new rules to be in force")
     assert settings(cluster["health"])["later"] == 7
     wait_for(lambda: "Install a newer version" in waits_for(cluster[late]), "the old node to stop")

@@ -17,9 +17,9 @@ from node.admin.commands import main as tool
 from node.config import load_config
 from node.credentials.identity import load_identity
 from node.errors import ConfigInvalid
-from node.http.routes.tlog import log_checkpoint
+from node.http.routes.tlog import get_log_checkpoint
 from node.http.submit import WriteOptions, write
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.department import Department
 
 pytestmark = pytest.mark.slow
@@ -33,12 +33,12 @@ def log_key(configuration: Path) -> str:
     return key
 
 
-async def cosigned_note(service: Department, witness: FakeWitness, *, beyond: int) -> bytes:
+async def cosigned_note(department: Department, witness: FakeWitness, *, beyond: int) -> bytes:
     """Wait until `/checkpoint` serves a cosigned tree of more than `beyond` leaves."""
     async with asyncio.timeout(60):
         while True:
-            if service.node.certificate is not None:
-                note = bytes(log_checkpoint(service, STEWARD).body)
+            if department.node.certificate is not None:
+                note = bytes(get_log_checkpoint(department, STEWARD).body)
                 if f"— {witness.name} ".encode() in note and size_of(note) > beyond:
                     return note
             await asyncio.sleep(0.1)
@@ -52,18 +52,18 @@ def test_a_witness_cosigns_the_growing_ledger_across_a_restart(tmp_path: Path) -
     (configuration,) = found(tmp_path, "housing")
 
     async def scenario(witness: FakeWitness) -> None:
-        async with running(load_config(configuration)) as service:
-            first = await cosigned_note(service, witness, beyond=0)
+        async with run_node(load_config(configuration)) as department:
+            first = await cosigned_note(department, witness, beyond=0)
             options = WriteOptions(wait="certified", dry_run=False, key="a")
             await write(
-                service, STEWARD, options, kind=DRAFT.kind, body=DRAFT.body, document=DOCUMENT
+                department, STEWARD, options, kind=DRAFT.kind, body=DRAFT.body, document=DOCUMENT
             )
-            grown = await cosigned_note(service, witness, beyond=size_of(first))
+            grown = await cosigned_note(department, witness, beyond=size_of(first))
             witness.verify(grown)
         assert set(witness.statuses) == {200}
         # After a restart, the node learns the witness's tree size from a conflict.
-        async with running(load_config(configuration)) as service:
-            witness.verify(await cosigned_note(service, witness, beyond=size_of(first)))
+        async with run_node(load_config(configuration)) as department:
+            witness.verify(await cosigned_note(department, witness, beyond=size_of(first)))
         assert set(witness.statuses) == {200, 409}
 
     with FakeWitness(log_key(configuration)) as witness:

@@ -352,7 +352,7 @@ def letter(sender: NodeId, outgoing: OutgoingMessage) -> str:
     for name, value in fields.items():
         if name == "entries":
             value = "[" + " ".join(f"{e.term}/{e.index}" for e in value) + "]"
-        if name not in ("hash", "consent", "consents", "seal", "time_ms", "token"):
+        if name not in ("hash", "consent", "consents", "mac", "time_ms", "token"):
             words.append(f"{name}={value}")
     kind = outgoing.message.__class__.__name__
     return f"{sender.decode()}->{outgoing.to.decode()} {kind} {' '.join(words)}"

@@ -95,7 +95,7 @@ class Cluster:
     def hears_nobody(self, node: NodeId) -> None:
         """An election timeout passes in which this node hears of no leader, and no quorum."""
         raft = self.nodes[node].raft
-        raft.abdicate()
+        raft.step_down()
         raft._timer.elapsed = max(raft._timer.elapsed, self.nodes[node].settings.election_ticks)
         self.turn(node)
 

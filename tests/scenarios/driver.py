@@ -90,7 +90,7 @@ class PlainProposals:
         genuine: Any = (voter, term)
         return signature == genuine
 
-    def seal(self, *, term: int, index: int) -> bytes:
+    def mac(self, *, term: int, index: int) -> bytes:
         return b""
 
     def now_ms(self) -> int:

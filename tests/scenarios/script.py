@@ -246,7 +246,7 @@ class Play:
         self.running.turn(name.encode())
 
     def steps_down(self, name: str) -> None:
-        self.running.nodes[name.encode()].raft.abdicate()
+        self.running.nodes[name.encode()].raft.step_down()
         self.running.turn(name.encode())
 
     def hands_over(self, name: str, target: str) -> None:

@@ -13,7 +13,7 @@ from functools import cache
 from support.factories import START_MS, joining_enrolment
 
 from consensus import Role
-from contracts.governance import Ballot, Propose, proposal
+from contracts.governance import Ballot, Propose, get_proposal
 from contracts.membership import (
     Action,
     AdmitNode,
@@ -86,7 +86,7 @@ class Council:
         if newest is None:
             return
         for record_id, motion in list(self._motions.items()):
-            known = proposal(newest.chain.view, record_id)
+            known = get_proposal(newest.chain.view, record_id)
             if known is None:
                 if record_id in self._world.history.refused:
                     del self._motions[record_id]

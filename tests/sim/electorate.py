@@ -9,9 +9,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from contracts.consortium import node as node_state
-from contracts.consortium import nodes as members_of
-from contracts.consortium import target_voters
+from contracts.consortium import get_active_nodes as members_of
+from contracts.consortium import get_node as node_state
+from contracts.consortium import get_target_voters
 from ledger.checkpoints import signatures_needed
 from node.replica.replica import Replica
 
@@ -64,7 +64,7 @@ class Electorate:
         if before != now:
             self.changed[tip.height] = before
         self.in_force = now
-        self.target = target_voters(view)
+        self.target = get_target_voters(view)
         self.members = members_of(view)
         self.ever_members.update(dict.fromkeys(self.members))
         self.past.update(dict.fromkeys(self.in_force))
@@ -108,8 +108,8 @@ class Electorate:
 
     def _enough(self, nodes: set[bytes], voters: Set) -> bool:
         """Return True if these nodes include enough of the voters to certify a block."""
-        lying_voters = self._world.consortium.genesis_file.genesis.lying_voters
-        needed = signatures_needed(len(voters), lying_voters=lying_voters)
+        byzantine_voters = self._world.consortium.genesis_file.genesis.byzantine_voters
+        needed = signatures_needed(len(voters), byzantine_voters=byzantine_voters)
         return len(nodes.intersection(voters)) >= needed
 
     def majority_of_all(self, nodes: Iterable[bytes]) -> bool:

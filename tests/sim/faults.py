@@ -366,5 +366,5 @@ class Faults:
 def hand_over(replica: Replica, target: bytes) -> TransferRefused | None:
     """Let a leader hand over, as the replica does before it stops."""
     refused = replica.raft.transfer(NodeId(target))
-    replica._turn()
+    replica._iterate()
     return refused

@@ -130,7 +130,7 @@ class Hostile:
         """Choose a victim, half of the time one that has just started."""
         tape, processes = self._world.tape, self._world.processes
         asking = [
-            place for place in victims if processes[place].replica.standing is ReplicaStatus.ASKING
+            place for place in victims if processes[place].replica.status is ReplicaStatus.CHECKING
         ]
         return tape.choice(asking if asking and tape.below(2) else victims)
 
@@ -168,7 +168,7 @@ class Hostile:
         victim = self._one(victims)
         process = self._world.processes[victim]
         version = 1 + self._world.tape.below(process.version)
-        self._world.give(victim, process.replica.connected, self.node, version)
+        self._world.give(victim, process.replica.on_connected, self.node, version)
 
     def _tell(self, victim: bytes, kind: type[msgspec.Struct]) -> None:
         """Forge a message for a victim, and sign half of them."""

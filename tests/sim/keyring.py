@@ -13,7 +13,7 @@ from functools import cache
 
 from support.factories import START_MS
 
-from contracts.consortium import SETTINGS, member
+from contracts.consortium import SETTINGS, get_member
 from contracts.governance import Ballot, Propose
 from contracts.keys import KeyAdd, KeyRevoke
 from contracts.membership import RevokeKey
@@ -99,7 +99,7 @@ class Keyring:
     def executed(self, replica: Replica) -> None:
         """Take the keys in force when the first node has executed a block."""
         for department, made in self.made.items():
-            known = member(replica.chain.view, department)
+            known = get_member(replica.chain.view, department)
             numbers = {self._key(department, number): number for number in range(made + 1)}
             keys = () if known is None else known.record_keys
             self.in_force[department] = [numbers[key] for key in keys if key in numbers]
@@ -177,7 +177,10 @@ class KeyJudge:
         if not key:
             return
         votes[department] = approves
-        if 100 * sum(votes.values()) > SETTINGS["key-ballots-percent"].default * self._departments:
+        if (
+            100 * sum(votes.values())
+            > SETTINGS["key-threshold-percent"].default * self._departments
+        ):
             del self._proposed[proposal_id]
             self._revoke(key)
 

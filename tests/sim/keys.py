@@ -96,7 +96,7 @@ class NodeKeys:
             self._seen("proposal", message)
         return self._proposal.sign(message)
 
-    def seal(self, message: bytes) -> bytes:
+    def compute_mac(self, message: bytes) -> bytes:
         """Make a keyed digest. `seen` does not get it, because it means nothing to others."""
         return sha256(b"seal" + self._checkpoint.public_key + message).digest()
 

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from ledger import store_keys
 from ledger.blocks import VoterSets, block_hash, parse_block_header
-from ledger.checkpoints import check_form, cosignature_message, parse_certificate, required_sets
+from ledger.checkpoints import check_signers, cosignature_message, parse_certificate, required_sets
 from ledger.records import parse_leaf
 from ledger.tree import leaf_hash, root_of
 from ledger.types import LeafIndex
@@ -115,11 +115,11 @@ def check_certificates(
             continue
         certificate = parse_certificate(value)
         sets = required_sets(voters[certificate.height - 1], voters[certificate.height])
-        check_form(
+        check_signers(
             certificate,
             ledger_id=world.consortium.ledger_id,
             voter_sets=sets,
-            lying_voters=world.consortium.genesis_file.genesis.lying_voters,
+            byzantine_voters=world.consortium.genesis_file.genesis.byzantine_voters,
         )
         assert certificate.root == root_of(hashes[: certificate.tree_size])
         for entry in certificate.signers:

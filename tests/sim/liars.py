@@ -204,7 +204,7 @@ class Liars:
             return message
         ledger_id = self._world.consortium.ledger_id
         tip, server = process.replica.chain.tip, process.replica._block_server
-        blocks = tuple(server._blocks(message.height + 1, tip.height))
+        blocks = tuple(server._read_blocks(message.height + 1, tip.height))
         if not blocks or block_hash(blocks[-1].header) != tip.block_hash:
             return message
         last = blocks[-1].header

@@ -45,10 +45,11 @@ class Options:
     version, as in a rolling upgrade. kinds: the faults that strike, with equal probability.
     losing_share: share of strikes that cost a node its disk or data, if there are such kinds.
     small: windows and limits are small. watermark_lag: share of crashes that lose the newest
-    watermark. log_entries_kept: certified entries that stay in the log; a node further behind gets
-    blocks. motions: share of strikes that change the membership (`sim.council`). rotations: share
-    of strikes that add or revoke a record key (`sim.keyring`). eager: a client whose read failed
-    asks again two ticks later. turn_ms: inputs within this time may share one turn; -1: none do.
+    watermark. log_entries_retained: certified entries that stay in the log; a node further behind
+    gets blocks. motions: share of strikes that change the membership (`sim.council`). rotations:
+    share of strikes that add or revoke a record key (`sim.keyring`). eager: a client whose read
+    failed asks again two ticks later. turn_ms: inputs within this time may share one turn; -1: none
+    do.
     """
 
     nodes: int = 5
@@ -81,7 +82,7 @@ class Options:
     wire: bool = False
     real_keys: bool = False
     mixed: bool = False
-    log_entries_kept: int = 1_000
+    log_entries_retained: int = 1_000
     motions: float = 0.0
     rotations: float = 0.0
     turn_ms: int = -1
@@ -136,7 +137,7 @@ class Options:
             wire=tape.chance(0.1),
             real_keys=tape.chance(0.02),
             mixed=tape.chance(0.1),
-            log_entries_kept=tape.choice((1_000, 1_000, 0, 5, 30)),
+            log_entries_retained=tape.choice((1_000, 1_000, 0, 5, 30)),
             motions=tape.choice((0.0, 0.0, 0.0, 0.3)),
             rotations=tape.choice((0.0, 0.0, 0.0, 0.2)),
             turn_ms=tape.choice((-1, -1, 0, 2, 10)),
@@ -248,7 +249,7 @@ def _changing_members(options: Options, tape: Tape) -> None:
     """Let nodes join, leave, fail and be replaced, while logs are trimmed (R28 to R37)."""
     options.motions = 0.6
     options.rotations = 0.1
-    options.log_entries_kept = tape.choice((5, 0, 30))
+    options.log_entries_retained = tape.choice((5, 0, 30))
     options.kinds = (*NETWORK[:3], "crash", "crash-between-effects", "pause", *LOSING)
     options.fault_gap_ms = tape.choice((2, 1)) * options.timeout_ms
     options.client_gap_ms = max(1, options.timeout_ms // 4)

@@ -9,7 +9,7 @@ from consensus.messages import PROTOCOL_VERSION, PROTOCOL_VERSIONS
 from consensus.types import Tick
 from node.replica.replica import Replica, ports
 from node.replica.rollback_guard import ReplicaStatus
-from node.replica.settings import IntakeLimits, QueueLimits, ReplicaSettings
+from node.replica.settings import MempoolLimits, QueueLimits, ReplicaSettings
 from sim.disk import Disk
 from sim.keys import NodeKeys
 from sim.options import Options
@@ -76,9 +76,10 @@ def open_process(world: "World", place: bytes, disk: Disk) -> Process:
         check=world.check,
         random_ticks=world.tape.fair,
         settings=replace(
-            world.settings, rules_known=world.rules_known.get(node, world.settings.rules_known)
+            world.settings,
+            rules_version_max=world.rules_known.get(node, world.settings.rules_version_max),
         ),
-        key_spent=world.key_spent(place, disk),
+        key_disabled=world.key_spent(place, disk),
     )
     return Process(
         replica,
@@ -94,7 +95,7 @@ NONCE_FILTER_BYTES = 256
 
 def is_retired(process: Process) -> bool:
     """Return True if the consortium has retired this node, and the node knows it."""
-    return process.replica.standing is ReplicaStatus.RETIRED
+    return process.replica.status is ReplicaStatus.RETIRED
 
 
 def settings_of(options: Options) -> ReplicaSettings:
@@ -106,7 +107,7 @@ def settings_of(options: Options) -> ReplicaSettings:
     if not options.small:
         return ReplicaSettings(
             consensus=Settings(**patience),
-            log_entries_kept=options.log_entries_kept,
+            log_entries_retained=options.log_entries_retained,
             nonce_filter_bytes=NONCE_FILTER_BYTES,
         )
     return ReplicaSettings(
@@ -122,13 +123,13 @@ def settings_of(options: Options) -> ReplicaSettings:
         ),
         block_records_max=2,
         proposals_in_flight_max=8,
-        log_entries_kept=min(5, options.log_entries_kept),
-        log_bytes_kept=3_000,
-        intake=IntakeLimits(
-            waiting=QueueLimits(records_max=16, bytes_max=128 * 1024, resend_ticks=20),
+        log_entries_retained=min(5, options.log_entries_retained),
+        log_bytes_retained=3_000,
+        mempool=MempoolLimits(
+            pending=QueueLimits(records_max=16, bytes_max=128 * 1024, resend_ticks=20),
             queue=QueueLimits(records_max=8, bytes_max=64 * 1024, resend_ticks=20),
             verified_records_max=8,
         ),
-        late_max=20,
+        dirty_pages_max=20,
         nonce_filter_bytes=NONCE_FILTER_BYTES,
     )

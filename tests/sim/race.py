@@ -171,7 +171,7 @@ class RaceWorld(World):
     def _certified(self, place: bytes, process: Any) -> None:
         for record_id, race in self.revocations.items():
             if race.certified_ms is None:
-                found = process.replica.chain.place_of(record_id)
+                found = process.replica.chain.locate(record_id)
                 if found is not None and found[0] <= self.certified[place]:
                     race.certified_ms = self.now_ms
 
@@ -237,10 +237,10 @@ class RaceWorld(World):
         race = next(race for race in self.races if race.grant_id == exchange.grant_id)
         exchange.sent_bytes += CHUNK_BYTES
         race.last_byte_ms = self.now_ms
-        placed = chain.place_of(exchange.record_id)
+        placed = chain.locate(exchange.record_id)
         assert placed is not None and placed[0] <= self.certified[self.gateway], "no certificate"
         assert self.now_ms - exchange.submitted_ms <= WINDOW_MS, "after the window"
-        revoked = race.revocation and chain.place_of(race.revocation) is not None
+        revoked = race.revocation and chain.locate(race.revocation) is not None
         assert not revoked, "by a node that has executed the revocation"
         assert race.by_provider_ms is None, "by a node that has submitted the revocation"
 
@@ -365,8 +365,8 @@ def _in_order(world: RaceWorld) -> None:
     for process in world.processes.values():
         chain = process.replica.chain
         for race in world.races:
-            revoked = chain.place_of(race.revocation) if race.revocation else None
+            revoked = chain.locate(race.revocation) if race.revocation else None
             for record_id in race.receipts:
-                placed = chain.place_of(record_id)
+                placed = chain.locate(record_id)
                 if revoked is not None and placed is not None:
                     assert placed[1] < revoked[1], "a receipt stands after the revocation"

@@ -194,8 +194,8 @@ def check_standings(world: World) -> set[bytes]:
     assert not world.spent.keys() - world.dead.keys() - left, "a key was spent without a cause"
     for node in world.electorate.members:
         if world.may_live(node):
-            standing = world.processes[node].replica.standing
-            assert standing is ReplicaStatus.GOOD, f"a node is {standing.value} at the end"
+            standing = world.processes[node].replica.status
+            assert standing is ReplicaStatus.ACTIVE, f"a node is {standing.value} at the end"
     return left
 
 
@@ -386,7 +386,7 @@ def make_well(world: World, nodes: list[bytes]) -> None:
 
 def finish_upgrade(world: World) -> None:
     """End a rolling upgrade, if older nodes could not catch up without this."""
-    has_to = world.options.motions or world.settings.log_entries_kept < KEPT_WHOLE
+    has_to = world.options.motions or world.settings.log_entries_retained < KEPT_WHOLE
     if has_to or world.tape.below(2):
         for node in sorted(world.older):
             if node in world.processes:

@@ -39,9 +39,9 @@ def run_situation(name: str, seed: int) -> None:
     SITUATIONS[name](seed)
 
 
-def _world(seed: int, *, nodes: int, log_entries_kept: int = 1_000) -> World:
+def _world(seed: int, *, nodes: int, log_entries_retained: int = 1_000) -> World:
     settings = ReplicaSettings(
-        consensus=Settings(election_ticks=Tick(10)), log_entries_kept=log_entries_kept
+        consensus=Settings(election_ticks=Tick(10)), log_entries_retained=log_entries_retained
     )
     world = World(seed, Options(nodes=nodes, voters=nodes, disk_ms=(0, 5)), settings=settings)
     assert _wait(world, lambda: _settled(world)), "no leader in time"
@@ -165,7 +165,7 @@ def _steps_are_proposed(world: World) -> bool:
 
 def _forged_blocks(seed: int) -> None:
     """Serve an unsigned block to a node that needs entries the others have trimmed (R41)."""
-    world = _world(seed, nodes=3, log_entries_kept=5)
+    world = _world(seed, nodes=3, log_entries_retained=5)
     away = next(node for node in world.nodes if node != _leader(world))
     world.crash(away)
     others = [node for node in world.nodes if node != away]
@@ -273,18 +273,18 @@ def _left_alone(seed: int) -> None:
 
 
 def divided_by_a_liar(
-    seed: int, *, nodes: int = 5, lying_voters: int = 0
+    seed: int, *, nodes: int = 5, byzantine_voters: int = 0
 ) -> tuple[World, list[bytes]]:
     """Run one voter twice, each twin with half of the honest ones.
 
-    Returns the world and the honest nodes: first one half, then the other. lying_voters: as in
+    Returns the world and the honest nodes: first one half, then the other. byzantine_voters: as in
     genesis.
     """
     founded = Consortium(
-        DEPARTMENTS[:nodes], voter_count=nodes, settings=(("lying-voters", lying_voters),)
+        DEPARTMENTS[:nodes], voter_count=nodes, settings=(("byzantine-voters", byzantine_voters),)
     )
     options = Options(nodes=nodes, voters=nodes)
-    world = World(seed, options, liars=1, founded=founded if lying_voters else None)
+    world = World(seed, options, liars=1, founded=founded if byzantine_voters else None)
     lying = Liars(world)
     lying._share, lying.split = 0.0, True
     honest = [node for node in world.nodes if node not in world.liars]

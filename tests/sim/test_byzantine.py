@@ -64,11 +64,11 @@ def test_a_fork_whose_one_side_changes_voters_names_the_liar_alone(seed: int) ->
     assert accused(world) == world.liars
 
 
-@pytest.mark.parametrize(("nodes", "lying_voters"), [(3, 0), (3, 1), (5, 0), (5, 1)])
+@pytest.mark.parametrize(("nodes", "byzantine_voters"), [(3, 0), (3, 1), (5, 0), (5, 1)])
 def test_a_liar_gets_two_certificates_for_one_height_only_if_genesis_lets_none_lie(
-    nodes: int, lying_voters: int
+    nodes: int, byzantine_voters: int
 ) -> None:
-    world, honest = divided_by_a_liar(7, nodes=nodes, lying_voters=lying_voters)
+    world, honest = divided_by_a_liar(7, nodes=nodes, byzantine_voters=byzantine_voters)
     for author, node in enumerate((honest[0], honest[-1])):
         motion = ChangeSetting("record-skew-ms", 6_000)
         recorded(world, node, author, "consortium.propose", Propose(motion, "as agreed"))
@@ -76,7 +76,7 @@ def test_a_liar_gets_two_certificates_for_one_height_only_if_genesis_lets_none_l
     sides = [world.processes[node].replica.chain for node in (honest[0], honest[-1])]
     assert sides[0].header(Height(2)) != sides[1].header(Height(2)), "there is one ledger"
     check_verdict(world)
-    assert world.counts["certified-fork"] == (0 if lying_voters else 1)
+    assert world.counts["certified-fork"] == (0 if byzantine_voters else 1)
 
 
 @pytest.mark.parametrize("seed", [28, 51, 58])
@@ -84,7 +84,7 @@ def test_as_many_liars_as_genesis_allows_for_never_certify_a_fork(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """At most two of the three to five voters lie. If genesis allows for no liars, they succeed."""
-    monkeypatch.setattr(Genesis, "lying_voters", 2)
+    monkeypatch.setattr(Genesis, "byzantine_voters", 2)
     assert run_seed(seed, mode="byzantine", steps=STEPS).world.counts["certified-fork"] == 0
 
 

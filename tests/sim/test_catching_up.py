@@ -8,7 +8,7 @@ from consensus.types import Tick
 from ledger import store_keys
 from ledger.types import Height
 from node.replica import block_sync, cosigning, ports
-from node.replica.block_sync import ANSWERS_PER_TICK_MAX, BLOCKS_MAX, Contradicted
+from node.replica.block_sync import BLOCKS_MAX, RESPONSES_PER_TICK_MAX, CertificateConflict
 from node.replica.messages import (
     BlocksRequest,
     CertifiedBlocks,
@@ -24,7 +24,7 @@ from sim.faults import Faults
 from sim.ledgers import check_acknowledged, check_ledgers
 from sim.world import Options, World
 
-KEPT = ReplicaSettings(consensus=Settings(election_ticks=Tick(10)), log_entries_kept=10)
+KEPT = ReplicaSettings(consensus=Settings(election_ticks=Tick(10)), log_entries_retained=10)
 
 
 def leader(world: World) -> bytes | None:
@@ -169,7 +169,7 @@ def test_blocks_that_a_liar_serves_are_not_taken_and_another_is_asked() -> None:
     world.start(away)
     assert world.run(world.now_ms + 60_000, stop=lambda: settled(world))
     assert liar.count > 0
-    assert world.processes[away].replica.standing is ReplicaStatus.GOOD
+    assert world.processes[away].replica.status is ReplicaStatus.ACTIVE
     check_ledgers(world)
 
 
@@ -189,10 +189,10 @@ def test_a_node_says_that_it_cannot_read_blocks_of_a_later_version() -> None:
     Later(world, leader(world) or b"")
     world.start(away)
     replica = world.processes[away].replica
-    assert world.run(world.now_ms + 60_000, stop=lambda: bool(replica.unusable_blocks))
-    assert replica.unusable_blocks == "block header: this version does not know its version 2"
+    assert world.run(world.now_ms + 60_000, stop=lambda: bool(replica.block_sync_error))
+    assert replica.block_sync_error == "block header: this version does not know its version 2"
     assert world.run(world.now_ms + 60_000, stop=lambda: settled(world))
-    assert not replica.unusable_blocks
+    assert not replica.block_sync_error
 
 
 @pytest.mark.parametrize("caught_up", [False, True])
@@ -214,14 +214,14 @@ def test_a_node_beyond_its_log_hears_that_it_had_acknowledged_more(caught_up: bo
     replica = world.processes[away].replica
     term = replica.raft.term
     more = world.processes[boss].replica.durable_height + 3
-    seal = replica._proposals.seal(term=term, index=more)
+    seal = replica._proposals.mac(term=term, index=more)
     shown = PromiseResponse(None, 0, term, more, b"", seal)
     world.give(away, replica.receive, boss, shown)
-    assert replica.standing is ReplicaStatus.WITHHOLDING
+    assert replica.status is ReplicaStatus.RECOVERING
     assert world.run(world.now_ms + 20_000, stop=lambda: settled(world))
-    assert replica.standing is ReplicaStatus.WITHHOLDING
+    assert replica.status is ReplicaStatus.RECOVERING
     written(world, boss, range(500, 505))
-    assert world.run(world.now_ms + 20_000, stop=lambda: replica.standing is ReplicaStatus.GOOD)
+    assert world.run(world.now_ms + 20_000, stop=lambda: replica.status is ReplicaStatus.ACTIVE)
     check_ledgers(world)
 
 
@@ -250,7 +250,7 @@ def test_answers_are_bounded_in_bytes_and_in_number() -> None:
             for effect in effects
             if isinstance(effect, ports.Send) and isinstance(effect.message, CertifiedBlocks)
         ]
-    assert len(answers) == ANSWERS_PER_TICK_MAX
+    assert len(answers) == RESPONSES_PER_TICK_MAX
     assert all(0 < len(answer.blocks) <= BLOCKS_MAX for answer in answers)
     for late in (1, 0):
         replica.tick()
@@ -277,11 +277,11 @@ def test_a_ledger_that_the_served_certificate_contradicts_ends_the_service() -> 
     world, away = left_behind(5, Options(nodes=3))
     other, _ = left_behind(6, Options(nodes=3))
     replica = world.processes[leader(world) or b""].replica
-    catching_up = replica._catching_up
+    catching_up = replica._block_sync
     server = other.processes[leader(other) or b""].replica
     tip = replica.chain.tip
-    catching_up.want(tip.height + 100)
-    question = catching_up.ask(world.nodes, None)
+    catching_up.sync_to(tip.height + 100)
+    question = catching_up.next_request(world.nodes, None)
     assert question is not None
     written(other, next(iter(other.processes)), range(2_000, 2_050))
     assert other.run(other.now_ms + 20_000, stop=lambda: len(set(other.certified.values())) <= 2)
@@ -293,7 +293,7 @@ def test_a_ledger_that_the_served_certificate_contradicts_ends_the_service() -> 
     ]
     assert len(answers) == 1 and answers[0].blocks
     found = catching_up.receive(question[0], answers[0])
-    assert isinstance(found, Contradicted)
+    assert isinstance(found, CertificateConflict)
 
 
 def test_the_trimmed_log_is_gone_from_the_store_and_its_blocks_are_not() -> None:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from node.replica.messages import CertificateAnnouncement, CertificateRequest, Cosignatures
 from node.replica.ports import Send
-from node.replica.replica import AT_ONCE_TICKS, CERTIFICATE_WANTED_TICKS, Replica
+from node.replica.replica import CERTIFICATE_REQUEST_TICKS, EAGER_TICKS, Replica
 from sim.options import TICK_MS
 from sim.test_scenarios import cluster, settled, until
 
@@ -36,7 +36,7 @@ def test_only_a_node_whose_clients_wait_certifies_each_block(
     assert len(certified[busy]) > 2 * ticks
     for node in others:
         assert len(certified[node]) <= ticks + 2, "it certified more often than once a tick"
-        assert not world.processes[node].replica.certifies_at_once
+        assert not world.processes[node].replica.certifies_eagerly
     until(world, lambda: settled(world))
 
 
@@ -46,13 +46,13 @@ def test_signatures_can_wait_unless_clients_of_the_peer_wait() -> None:
     record = clients.write(busy)
     until(world, lambda: record in world.history.acknowledged and settled(world))
     replica = world.processes[third].replica
-    assert not replica.can_wait(Send(busy, Cosignatures(())))
-    assert replica.can_wait(Send(other, Cosignatures(())))
-    assert not replica.can_wait(Send(other, CertificateRequest(1)))
-    world.run(world.now_ms + 2 * AT_ONCE_TICKS * TICK_MS)
-    assert replica.can_wait(Send(busy, Cosignatures(())))
-    world.give(other, world.processes[other].replica.certify_at_once)
-    until(world, lambda: not replica.can_wait(Send(other, Cosignatures(()))))
+    assert not replica.can_delay(Send(busy, Cosignatures(())))
+    assert replica.can_delay(Send(other, Cosignatures(())))
+    assert not replica.can_delay(Send(other, CertificateRequest(1)))
+    world.run(world.now_ms + 2 * EAGER_TICKS * TICK_MS)
+    assert replica.can_delay(Send(busy, Cosignatures(())))
+    world.give(other, world.processes[other].replica.certify_eagerly)
+    until(world, lambda: not replica.can_delay(Send(other, Cosignatures(()))))
 
 
 def test_a_node_that_lost_all_signatures_on_the_last_block_asks_for_them(
@@ -76,7 +76,7 @@ def test_a_node_that_lost_all_signatures_on_the_last_block_asks_for_them(
     newest = world.processes[writer].replica.chain.tip.height
     assert world.certified[writer] == newest > world.certified[deaf]
     monkeypatch.setattr(world.wires, "arrive", arrive)
-    world.run(world.now_ms + 2 * CERTIFICATE_WANTED_TICKS * TICK_MS)
+    world.run(world.now_ms + 2 * CERTIFICATE_REQUEST_TICKS * TICK_MS)
     assert world.certified[deaf] == newest
 
 
@@ -115,7 +115,7 @@ def test_a_node_shows_no_certificate_before_its_own_signature_in_it_is_durable(
     world, clients = cluster(4, 3, disk_ms=(3, 8), verify_ms=(0, 0))
     until(world, lambda: settled(world))
     leader, late, down = sorted(
-        world.nodes, key=lambda node: not world.processes[node].replica.leads
+        world.nodes, key=lambda node: not world.processes[node].replica.is_leader
     )
     may_sign = Replica._may_sign.fget
     assert may_sign is not None

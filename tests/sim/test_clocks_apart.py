@@ -83,7 +83,7 @@ def test_a_leader_whose_clock_leapt_does_not_hold_up_the_only_majority_left() ->
 def test_a_leader_that_leads_on_after_a_leap_would_hold_them_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(raft.Proposer, "_has_leapt", lambda _: False)
+    monkeypatch.setattr(raft.Proposer, "_has_clock_jumped", lambda _: False)
     world, first, other = bare_majority(1)
     assert not leap_while_a_record_comes(world, first, other)
 
@@ -212,7 +212,7 @@ def test_clocks_that_are_set_right_one_after_the_other_hold_up_nobody(first: int
 
 def one_may_lie(seed: int) -> World:
     """Make five voters. A certificate needs the signatures of four."""
-    founded = Consortium(DEPARTMENTS[:5], settings=(("lying-voters", 1),))
+    founded = Consortium(DEPARTMENTS[:5], settings=(("byzantine-voters", 1),))
     return World(seed, Options(nodes=5), founded=founded)
 
 
@@ -268,7 +268,7 @@ def lie_about_time(lie_ms: int) -> tuple[World, bytes, list[bytes]]:
         world.give(first, world.processes[first].replica.raft.transfer, liar)
         assert world.run(world.now_ms + 5_000, stop=lambda: leader(world) == liar)
     world.wires.arrive = committed  # type: ignore[method-assign]
-    world.processes[liar].replica._leading._last_time_ms = lie_ms
+    world.processes[liar].replica._proposer._last_time_ms = lie_ms
     written(world, others[0], 2, within_ms=1_000)
     return world, liar, others
 

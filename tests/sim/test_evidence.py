@@ -23,7 +23,7 @@ BUGS = (
         "a suffix goes without being compared with what replaces it",
         "A1",
         (
-            "consensus.follower:_judge",
+            "consensus.follower:_validate",
             "found = _signed_twice(log, logged, previous_hash)",
             "found = None",
         ),
@@ -32,7 +32,7 @@ BUGS = (
         "only the first entry of a suffix is compared",
         "A1",
         (
-            "consensus.follower:_judge",
+            "consensus.follower:_validate",
             "found = _signed_twice(log, logged, previous_hash)",
             "found = None if judged.logged else _signed_twice(log, logged, previous_hash)",
         ),
@@ -61,7 +61,11 @@ class Situation:
     def _rests(self) -> bool:
         replicas = [self.replica(node) for node in self.world.nodes]
         heights = {replica.durable_height for replica in replicas}
-        return any(replica.leads for replica in replicas) and len(heights) == 1 and 0 not in heights
+        return (
+            any(replica.is_leader for replica in replicas)
+            and len(heights) == 1
+            and 0 not in heights
+        )
 
     def replica(self, node: bytes) -> Replica:
         return self.world.processes[node].replica

@@ -79,7 +79,7 @@ def test_a_refused_copy_with_another_attachment_is_not_the_clients_record() -> N
     world = World(1, Options(nodes=4, voters=3))
     assert world.run(10_000, stop=lambda: settled(world) and max(world.certified.values()) > 0)
     hostile = next(node for node in world.nodes if node not in world.voters)
-    boss = next(node for node in world.nodes if world.processes[node].replica.leads)
+    boss = next(node for node in world.nodes if world.processes[node].replica.is_leader)
     other = next(node for node in world.voters if node != boss)
     raw = dataset_record(world, other, 1)
     height = world.processes[other].replica.durable_height
@@ -100,7 +100,7 @@ def test_nobody_without_a_vote_fills_the_memory_of_others(kind: type[msgspec.Str
     world = World(1, Options(nodes=4, voters=3, small=True))
     assert world.run(10_000, stop=lambda: settled(world) and max(world.certified.values()) > 0)
     hostile = next(node for node in world.nodes if node not in world.voters)
-    boss = next(node for node in world.nodes if world.processes[node].replica.leads)
+    boss = next(node for node in world.nodes if world.processes[node].replica.is_leader)
     other = next(node for node in world.voters if node != boss)
     forger = Forger(world.tape)
     forger.noise_bytes = 100_000

@@ -12,7 +12,14 @@ from ledger.blocks import parse_block_header
 from ledger.checkpoints import parse_certificate
 from ledger.errors import LedgerError, Malformed
 from ledger.types import LeafIndex
-from node.replica.state_sync import Offer, Row, StateSource, StateSync, check_offer, clear
+from node.replica.state_sync import (
+    Row,
+    SnapshotSource,
+    StateOffer,
+    StateSync,
+    clear_ledger,
+    verify_offer,
+)
 from node.replica.write_buffer import WriteBuffer
 from sim.clients import EXPIRING, dataset_record
 from sim.ledgers import check_acknowledged, check_ledgers
@@ -56,27 +63,27 @@ class Copying:
         self._disk = world.disks[node]
         self._buffer = WriteBuffer(self._disk, last_batch_number=self._disk.batch_number)
         self._world = world
-        self._source = StateSource(world.disks[member].copy())
+        self._source = SnapshotSource(world.disks[member].copy())
         height = self._source.tip.height
         assert world.run(world.now_ms + 5_000, stop=lambda: world.certified[member] >= height)
         certificate = world.processes[member].replica.certificate
         assert certificate is not None
-        self.offer: Offer = self._source.offer(world.disks[member].copy(), certificate)
+        self.offer: StateOffer = self._source.offer(world.disks[member].copy(), certificate)
 
     def write(self) -> None:
-        batch = self._buffer.take(term=0, vote=None, signed_height=0)
+        batch = self._buffer.take_batch(term=0, vote=None, signed_height=0)
         self._disk.write(batch)
-        self._buffer.landed(batch.number)
+        self._buffer.on_persisted(batch.number)
 
     def run(self, *, spoil: Spoil = honest, answers: int = 1_000) -> StateSync:
         """Copy the state. answers: the node crashes after so many."""
         ledger_id = self._world.consortium.ledger_id
-        while clear(self._disk, self._buffer, ledger_id=ledger_id, joins=True):
+        while clear_ledger(self._disk, self._buffer, ledger_id=ledger_id, for_state_sync=True):
             self.write()
         genesis = self._world.consortium.genesis_file
         joining = StateSync(genesis, self._buffer, self.offer, self._world.check)
         for _ in range(answers):
-            more = joining.take(spoil(self._source.rows(joining.after)))
+            more = joining.add_rows(spoil(self._source.rows(joining.last_key)))
             self.write()
             if not more:
                 break
@@ -85,7 +92,7 @@ class Copying:
     def give_up(self) -> None:
         """Remove the copied state, so that the node executes every block from genesis."""
         ledger_id = self._world.consortium.ledger_id
-        while clear(self._disk, self._buffer, ledger_id=ledger_id, joins=False):
+        while clear_ledger(self._disk, self._buffer, ledger_id=ledger_id, for_state_sync=False):
             self.write()
         self.write()
 
@@ -115,8 +122,8 @@ def check_whole(world: World, node: bytes) -> None:
     whole, copy = world.disks[alive(world)[0]], world.disks[node]
     kinds = b"abdilnrtv"
     assert rows_of(copy, kinds) == rows_of(whole, kinds)
-    assert not rows_of(copy, store_keys.HISTORY)
-    assert store_keys.JOINED_MARK not in copy.values
+    assert not rows_of(copy, store_keys.BACKFILL)
+    assert store_keys.BACKFILL_MARK not in copy.values
     check_ledgers(world)
     check_acknowledged(world, world.disks)
 
@@ -132,7 +139,7 @@ def test_a_node_joins_by_state_and_then_has_every_block_as_the_others_have() -> 
 def test_only_the_leaves_of_the_last_day_come_with_the_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("node.replica.state_sync.REPLAYED_MS", 500)
+    monkeypatch.setattr("node.replica.state_sync.REPLAY_WINDOW_MS", 500)
     world = started(2)
     node = admitted(world, records=180)
     Copying(world, node, alive(world)[0]).run()
@@ -164,7 +171,7 @@ def test_a_node_that_begins_again_from_genesis_signs_no_height_twice(blocks_sinc
     world = started(5)
     write(world, range(5))
     assert world.run(world.now_ms + 20_000, stop=lambda: settled(world))
-    node = next(each for each in alive(world) if not world.processes[each].replica.leads)
+    node = next(each for each in alive(world) if not world.processes[each].replica.is_leader)
     signed_height = signed_mark(world, node)
     assert signed_height > 1
     world.crash(node)
@@ -180,7 +187,7 @@ def test_a_node_that_begins_again_from_genesis_signs_no_height_twice(blocks_sinc
         world.start(node)
         assert world.processes[node].replica.durable_height < signed_height
         world.crash(node)
-    boss = next(each for each in alive(world) if world.processes[each].replica.leads)
+    boss = next(each for each in alive(world) if world.processes[each].replica.is_leader)
     world.crash(boss)  # the next leader does not believe that the node still has its log
     for each in (boss, node):
         world.start(each)
@@ -266,7 +273,7 @@ def test_a_member_cannot_fill_the_disk_of_a_new_node(members: tuple[World, bytes
         endless.extend(more)
         return (*others, *more)
 
-    with pytest.raises(Malformed, match="the state's lists have fewer"):
+    with pytest.raises(Malformed, match="more items than the state's lists contain"):
         Copying(world, node, alive(world)[0]).run(spoil=spoil, answers=100)
 
 
@@ -274,7 +281,7 @@ def test_an_offer_that_the_voters_did_not_certify_is_refused(members: tuple[Worl
     world, node = members
     copying = Copying(world, node, alive(world)[0])
     genesis, offer, check = world.consortium.genesis_file, copying.offer, world.check
-    check_offer(genesis, offer, check)
+    verify_offer(genesis, offer, check)
     block = offer.block
     header = parse_block_header(block.header)
     certificate = parse_certificate(block.certificate)
@@ -287,7 +294,7 @@ def test_an_offer_that_the_voters_did_not_certify_is_refused(members: tuple[Worl
         replace(block, certificate=replace(certificate, root=bytes(32)).to_bytes()),
     ):
         with pytest.raises(LedgerError):
-            check_offer(genesis, replace(offer, block=wrong), check)
+            verify_offer(genesis, replace(offer, block=wrong), check)
 
 
 def test_a_voter_whose_copy_of_a_state_broke_off_helps_to_elect_a_leader(

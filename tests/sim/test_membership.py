@@ -8,13 +8,13 @@ from support.factories import Consortium, joining_enrolment
 
 from consensus import Role, Settings
 from consensus.types import Tick
-from contracts.consortium import target_voters
-from contracts.governance import Ballot, Propose, proposal
+from contracts.consortium import get_target_voters
+from contracts.governance import Ballot, Propose, get_proposal
 from contracts.membership import AdmitNode, ChangeSetting, ChangeVoters, ReplaceNode, RetireNode
 from ledger.checkpoints import (
     Checkpoint,
     SignedCheckpoint,
-    check_form,
+    check_signers,
     cosignature_message,
     parse_certificate,
     required_sets,
@@ -42,7 +42,7 @@ from sim.runs import run_seed
 from sim.verdicts import accused
 from sim.world import CLOCK_MS, Disk, Options, World, fast_sign
 
-KEPT = ReplicaSettings(consensus=Settings(election_ticks=Tick(10)), log_entries_kept=10)
+KEPT = ReplicaSettings(consensus=Settings(election_ticks=Tick(10)), log_entries_retained=10)
 
 
 def knows(world: World, node: bytes, other: bytes) -> bool:
@@ -57,16 +57,16 @@ def leader(world: World) -> bytes | None:
     return None
 
 
-def started(seed: int, *, nodes: int = 3, lying_voters: int = 0, **options: Any) -> World:
-    """Start a cluster. lying_voters: as in genesis."""
+def started(seed: int, *, nodes: int = 3, byzantine_voters: int = 0, **options: Any) -> World:
+    """Start a cluster. byzantine_voters: as in genesis."""
     founded = Consortium(
-        DEPARTMENTS[:nodes], voter_count=nodes, settings=(("lying-voters", lying_voters),)
+        DEPARTMENTS[:nodes], voter_count=nodes, settings=(("byzantine-voters", byzantine_voters),)
     )
     world = World(
         seed,
         Options(nodes=nodes, **options),
         settings=KEPT,
-        founded=founded if lying_voters else None,
+        founded=founded if byzantine_voters else None,
     )
     assert world.run(10_000, stop=lambda: leader(world) is not None)
     return world
@@ -93,7 +93,7 @@ def alive(world: World) -> list[bytes]:
     return [
         node
         for node, process in world.processes.items()
-        if process.replica.standing is not ReplicaStatus.RETIRED
+        if process.replica.status is not ReplicaStatus.RETIRED
     ]
 
 
@@ -108,7 +108,7 @@ def decide(world: World, action: Any) -> None:
 
 def is_decided(world: World, proposal_id: bytes) -> bool:
     """Return True if any node has executed the deciding ballot."""
-    known = (proposal(p.replica.chain.view, proposal_id) for p in world.processes.values())
+    known = (get_proposal(p.replica.chain.view, proposal_id) for p in world.processes.values())
     return any(each is not None and each.status == "decided" for each in known)
 
 
@@ -153,11 +153,11 @@ def check_voter_certificates(world: World) -> int:
                 chain.voters_at(Height(height - 1)), chain.voters_at(Height(height))
             )
             certificate = parse_certificate(value)
-            check_form(
+            check_signers(
                 certificate,
                 ledger_id=world.consortium.ledger_id,
                 voter_sets=sets,
-                lying_voters=chain.lying_voters,
+                byzantine_voters=chain.byzantine_voters,
             )
             changes += 1
     return changes
@@ -185,7 +185,7 @@ def test_a_new_node_is_admitted_learns_everything_and_becomes_a_voter() -> None:
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     assert check_voter_certificates(world) >= 2 * 4
     chain = world.processes[victim].replica.chain
-    assert 40 < chain.unchanged_above < chain.tip.height, "it knows since when from its store"
+    assert 40 < chain.voter_change_height < chain.tip.height, "it knows since when from its store"
     check_agreement(world)
 
 
@@ -206,7 +206,7 @@ def test_a_ledgers_first_and_only_voter_cannot_end_those_that_joined_it() -> Non
         world.processes[node].replica.receive(first, Cosignatures((signed,)))
         world.carry_out(node)
     written(world, 3)
-    assert {world.processes[node].replica.standing for node in others} == {ReplicaStatus.GOOD}
+    assert {world.processes[node].replica.status for node in others} == {ReplicaStatus.ACTIVE}
     assert accused(world) == {first}
 
 
@@ -250,7 +250,7 @@ def test_a_replaced_node_that_missed_the_certificate_is_served_until_it_has_it()
     assert world.run(world.now_ms + 60_000, stop=lambda: world.electorate.has_its_target)
     world.run(world.now_ms + 5_000)
     replica = world.processes[old].replica
-    assert old not in replica.chain.tip.voters.voters and replica.standing is ReplicaStatus.GOOD
+    assert old not in replica.chain.tip.voters.voters and replica.status is ReplicaStatus.ACTIVE
     assert all(knows(world, node, old) for node in alive(world))
     left = left_with(world, old)
     other = next(node for node in alive(world) if node != old)
@@ -261,7 +261,7 @@ def test_a_replaced_node_that_missed_the_certificate_is_served_until_it_has_it()
     replica = world.processes[old].replica
     assert replica.chain.tip.height > left == left_with(world, old), "it forgot when it left"
     world.wires.arrive = undisturbed  # type: ignore[method-assign]
-    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is ReplicaStatus.RETIRED)
+    assert world.run(world.now_ms + 5_000, stop=lambda: replica.status is ReplicaStatus.RETIRED)
     world.run(world.now_ms + 1_000)
     assert not any(knows(world, node, old) for node in alive(world)), "it is served no more"
     check_agreement(world)
@@ -313,17 +313,17 @@ def test_a_voter_that_withheld_signs_the_change_of_voters_that_it_missed() -> No
     world.start(withholds)
     replica = world.processes[withholds].replica
     term = replica.raft.term
-    seal = replica._proposals.seal(term=term, index=1_000_000)
+    seal = replica._proposals.mac(term=term, index=1_000_000)
     replica.receive(silent, PromiseResponse(None, 0, term, 1_000_000, b"", seal))
-    assert replica.standing is ReplicaStatus.WITHHOLDING
+    assert replica.status is ReplicaStatus.RECOVERING
     decide(world, ChangeVoters((new,), ()))
     world.run(world.now_ms + 10_000)
-    assert replica.standing is ReplicaStatus.WITHHOLDING
+    assert replica.status is ReplicaStatus.RECOVERING
     assert not world.electorate.has_its_target, "nobody else can certify that voters change"
     hand_over(world.processes[first].replica, silent)
     world.carry_out(first)
     assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
-    assert replica.standing is ReplicaStatus.GOOD
+    assert replica.status is ReplicaStatus.ACTIVE
     written(world, 100)
     check_agreement(world)
 
@@ -358,7 +358,7 @@ def test_a_voter_that_withheld_signs_each_change_of_voters_that_it_missed() -> N
     world.start(withholds)
     replica, chain = world.processes[withholds].replica, world.processes[first].replica.chain
     term = replica.raft.term
-    seal = replica._proposals.seal(term=term, index=1_000_000)
+    seal = replica._proposals.mac(term=term, index=1_000_000)
     replica.receive(other, PromiseResponse(None, 0, term, 1_000_000, b"", seal))
     decide(world, ChangeVoters((new,), ()))
     assert world.run(world.now_ms + 30_000, stop=lambda: bool(chain.tip.voters.incoming))
@@ -369,10 +369,10 @@ def test_a_voter_that_withheld_signs_each_change_of_voters_that_it_missed() -> N
     assert world.run(world.now_ms + 30_000, stop=lambda: world.electorate.has_its_target)
     taken = world.submit(first, dataset_record(world, first, 1))
     assert world.run(world.now_ms + 30_000, stop=lambda: taken in world.acknowledged)
-    assert (replica.standing, world.certified[first]) == (ReplicaStatus.WITHHOLDING, joint)
+    assert (replica.status, world.certified[first]) == (ReplicaStatus.RECOVERING, joint)
     hand_over(world.processes[first].replica, new)
     world.carry_out(first)
-    assert world.run(world.now_ms + 30_000, stop=lambda: replica.standing is ReplicaStatus.GOOD)
+    assert world.run(world.now_ms + 30_000, stop=lambda: replica.status is ReplicaStatus.ACTIVE)
     world.run(world.now_ms + 100)
     world.wires.arrive = undisturbed  # type: ignore[method-assign]
     assert world.run(world.now_ms + 30_000, stop=lambda: world.certified[first] > joint)
@@ -384,7 +384,7 @@ def test_a_voter_signs_a_change_of_voters_among_many_blocks_that_it_missed(
 ) -> None:
     """While it is far behind it signs no other blocks, because later ones cover them."""
     monkeypatch.setattr(execution, "SIGN_BACKLOG_MAX", 3)
-    world = started(8, lying_voters=1)
+    world = started(8, byzantine_voters=1)
     new = admit(world, "health", 1)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     away = next(node for node in world.nodes if node not in (leader(world), new))
@@ -406,7 +406,7 @@ def test_a_voter_signs_a_change_of_voters_among_many_blocks_that_it_missed(
 
 def test_a_new_voter_does_not_lead_before_all_needed_voters_know_it() -> None:
     """A voter that was away would not follow it, and the change needs that voter's signature."""
-    world = started(8, lying_voters=1)
+    world = started(8, byzantine_voters=1)
     new = admit(world, "health", 1)
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     first = leader(world)
@@ -535,7 +535,7 @@ def test_joint_voters_are_not_entered_before_the_new_ones_have_signed() -> None:
     for number in range(5):
         written(world, number)
     chain = world.processes[world.nodes[0]].replica.chain
-    assert len(target_voters(chain.view)) == 7
+    assert len(get_target_voters(chain.view)) == 7
     assert chain.tip.voters.incoming == () and len(chain.tip.voters.voters) == 3
     world.join("health", 1)
     assert world.run(
@@ -546,7 +546,7 @@ def test_joint_voters_are_not_entered_before_the_new_ones_have_signed() -> None:
 
 
 def test_as_many_new_voters_keep_up_as_a_certificate_needs_before_they_are_joint() -> None:
-    world = started(5, lying_voters=1)
+    world = started(5, byzantine_voters=1)
     enrolled = []
     for number in (1, 2):
         enrolment = joining_enrolment(world.consortium.ledger_id, "health", number)
@@ -556,7 +556,7 @@ def test_as_many_new_voters_keep_up_as_a_certificate_needs_before_they_are_joint
     decide(world, ChangeVoters(tuple(sorted(enrolled)), ()))
     world.run(world.now_ms + 10_000)
     chain = world.processes[world.nodes[0]].replica.chain
-    assert len(target_voters(chain.view)) == 5
+    assert len(get_target_voters(chain.view)) == 5
     assert chain.tip.voters.incoming == (), "3 of 5 are a majority, and 4 have to sign"
     world.join("health", 1)
     assert world.run(
@@ -578,7 +578,7 @@ def test_what_new_voters_signed_counts_once_the_change_that_made_them_voters_is_
     decide(world, ChangeVoters((new,), ()))
     wanted = {(tuple(sorted(world.nodes)),)}
     assert world.run(world.now_ms + 60_000, stop=lambda: voters(world) == wanted)
-    change = world.processes[deaf].replica._cosigning.uncertified_change()
+    change = world.processes[deaf].replica._cosigner.uncertified_change()
     assert change is not None
     world.crash(deaf)
     other = leader(world) or new
@@ -602,7 +602,7 @@ def test_while_a_voter_is_down_that_has_to_sign_nothing_is_certified_and_little_
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(raft, "UNCERTIFIED_BLOCKS_MAX", 5)
-    world = started(6, lying_voters=1)
+    world = started(6, byzantine_voters=1)
     accepted(world, "health", "consortium.propose", Propose(ChangeSetting("voters-max", 8), "a"))
     assert world.run(world.now_ms + 30_000, stop=lambda: settled(world))
     certified = max(world.certified.values())
@@ -631,13 +631,13 @@ def test_while_a_voter_is_down_that_has_to_sign_nothing_is_certified_and_little_
     check_agreement(world)
 
 
-@pytest.mark.parametrize(("seed", "lying_voters"), [(14, 1), (59, 1), (121, 0)])
+@pytest.mark.parametrize(("seed", "byzantine_voters"), [(14, 1), (59, 1), (121, 0)])
 def test_all_goes_on_after_faults_where_certificates_want_the_signatures_of_latecomers(
-    seed: int, lying_voters: int, monkeypatch: pytest.MonkeyPatch
+    seed: int, byzantine_voters: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Seeds in which a signature was lost for ever, or was sent before it was durable."""
-    asked = property(lambda genesis: min(lying_voters, len(genesis.voters) - 1))
-    monkeypatch.setattr(Genesis, "lying_voters", asked)
+    asked = property(lambda genesis: min(byzantine_voters, len(genesis.voters) - 1))
+    monkeypatch.setattr(Genesis, "byzantine_voters", asked)
     run_seed(seed, steps=1_000)
 
 
@@ -698,7 +698,7 @@ def test_a_leader_that_hands_over_is_followed_at_once_and_one_that_cannot_steps_
     assert old is not None
     written(world, 1)
     term = world.processes[old].replica.raft.term
-    world.give(old, world.processes[old].replica.hand_over)
+    world.give(old, world.processes[old].replica.transfer_leadership)
     assert world.run(world.now_ms + 60, stop=lambda: leader(world) not in (None, old))
     new = leader(world)
     assert new is not None and world.processes[new].replica.raft.term == term + 1
@@ -708,9 +708,9 @@ def test_a_leader_that_hands_over_is_followed_at_once_and_one_that_cannot_steps_
             world.crash(other)
     replica = world.processes[new].replica
     for _ in range(2 * world.options.election_ticks):
-        world.give(new, replica.hand_over)
+        world.give(new, replica.transfer_leadership)
         world.run(world.now_ms + 10)
-    assert not replica.leads
+    assert not replica.is_leader
 
 
 def test_a_voter_that_runs_on_alone_while_all_whom_it_knows_are_replaced_finds_the_others() -> None:
@@ -730,7 +730,7 @@ def test_a_voter_that_runs_on_alone_while_all_whom_it_knows_are_replaced_finds_t
             stop=lambda old=old: world.spent.get(old) is ReplicaStatus.RETIRED,
         )
     lonely = world.processes[away].replica
-    assert lonely.standing is ReplicaStatus.GOOD and not set(fresh) & set(lonely.members)
+    assert lonely.status is ReplicaStatus.ACTIVE and not set(fresh) & set(lonely.members)
     world.wires.cuts.clear()
     assert world.run(world.now_ms + 30_000, stop=lambda: set(fresh) < set(lonely.members))
     assert world.counts["fetched-outside"] > 0
@@ -756,7 +756,7 @@ def test_a_starting_voter_counts_earlier_answers_when_it_learns_of_other_voters(
         world.crash(node)
     world.start(away)
     replica = world.processes[away].replica
-    assert world.run(world.now_ms + 30_000, stop=lambda: replica.standing is ReplicaStatus.GOOD)
+    assert world.run(world.now_ms + 30_000, stop=lambda: replica.status is ReplicaStatus.ACTIVE)
     written(world, 1)
     check_agreement(world)
 
@@ -793,7 +793,7 @@ def test_voters_that_died_long_ago_do_not_count_as_ready_for_a_change() -> None:
     world.run(world.now_ms + 5_000)
     boss = leader(world)
     assert boss is not None
-    world.give(boss, world.processes[boss].replica.abdicate)  # the next leader knows nobody yet
+    world.give(boss, world.processes[boss].replica.step_down)  # the next leader knows nobody yet
     world.run(world.now_ms + 5_000)
     taken = world.submit(old, dataset_record(world, old, 2 * EXPIRING))
     assert isinstance(taken, bytes)
@@ -801,5 +801,5 @@ def test_voters_that_died_long_ago_do_not_count_as_ready_for_a_change() -> None:
     world.start(dead[0])
     assert world.run(
         world.now_ms + 30_000,
-        stop=lambda: world.processes[old].replica.standing is ReplicaStatus.RETIRED,
+        stop=lambda: world.processes[old].replica.status is ReplicaStatus.RETIRED,
     )

@@ -38,7 +38,7 @@ def test_nothing_leaves_that_a_revocation_forbids_in_any_races(seed: int) -> Non
     ("missed", "spoken"),
     [
         ("grant-revoked", "by a node that has"),
-        ("release-window-over", "after the window"),
+        ("release-window-expired", "after the window"),
         ("not-certified", "no certificate"),
     ],
 )

@@ -3,9 +3,9 @@
 import pytest
 from support.factories import START_MS
 
-from contracts.consortium import NodeSupports, setting
+from contracts.consortium import NodeSupports, get_setting
 from contracts.governance import Ballot, Propose
-from contracts.membership import Action, ChangeSetting, RaiseRules
+from contracts.membership import Action, ChangeSetting, UpgradeRules
 from node.replica.rollback_guard import ReplicaStatus
 from sim.clients import dataset_record
 from sim.keys import consortium, record_signer
@@ -28,7 +28,10 @@ class City:
         voters = consortium(MEMBERS, VOTERS).genesis_file.genesis.voters
         self.behind = {voters[seed % VOTERS], *[n for n in nodes if n not in voters][: behind - 1]}
         options = Options(
-            nodes=MEMBERS, voters=VOTERS, restart_ms=300, log_entries_kept=5 if seed % 2 else 1_000
+            nodes=MEMBERS,
+            voters=VOTERS,
+            restart_ms=300,
+            log_entries_retained=5 if seed % 2 else 1_000,
         )
         knows = {node: 1 if node in self.behind else 2 for node in nodes}
         self.world = World(seed, options, rules_known=knows)
@@ -41,7 +44,7 @@ class City:
         world = self.world
         self._number += 1
         node = world.tape.choice(world.nodes)
-        if node in world.processes and not world.processes[node].replica.standing.is_final:
+        if node in world.processes and not world.processes[node].replica.status.is_final:
             world.submit(node, dataset_record(world, node, 100 + self._number))
         if world.tape.chance(0.02):
             struck = world.tape.choice(world.nodes)
@@ -83,8 +86,8 @@ class City:
 
     def rules(self) -> set[int]:
         """Return the rules in force at the nodes that go on."""
-        good = [p.replica for p in self.world.processes.values() if not p.replica.standing.is_final]
-        return {setting(replica.chain.view, "rules") for replica in good}
+        good = [p.replica for p in self.world.processes.values() if not p.replica.status.is_final]
+        return {get_setting(replica.chain.view, "rules") for replica in good}
 
 
 @pytest.mark.parametrize(
@@ -99,7 +102,7 @@ def test_nodes_that_do_not_know_the_new_rules_stop_and_go_on_once_updated(seed: 
         world.crash(node)
     for node in sorted(set(world.nodes) - city.behind):
         city.bring(world.department_of[node], "node.supports", NodeSupports(node, 2))
-    city.decide(RaiseRules(2))
+    city.decide(UpgradeRules(2))
     assert world.run(world.now_ms + 60_000, stop=lambda: city.rules() == {2})
 
     for node in sorted(away):
@@ -107,7 +110,7 @@ def test_nodes_that_do_not_know_the_new_rules_stop_and_go_on_once_updated(seed: 
 
     def all_stopped() -> bool:
         return all(
-            world.processes[node].replica.standing is ReplicaStatus.OUTDATED for node in city.behind
+            world.processes[node].replica.status is ReplicaStatus.OUTDATED for node in city.behind
         )
 
     assert world.run(world.now_ms + 60_000, stop=all_stopped)
@@ -125,7 +128,7 @@ def test_nodes_that_do_not_know_the_new_rules_stop_and_go_on_once_updated(seed: 
     def together() -> bool:
         good = [process.replica for process in world.processes.values()]
         return len(good) == MEMBERS and all(
-            replica.standing is ReplicaStatus.GOOD and replica.durable_height > max(stopped_at)
+            replica.status is ReplicaStatus.ACTIVE and replica.durable_height > max(stopped_at)
             for replica in good
         )
 

@@ -56,7 +56,7 @@ def written(world: World, node: bytes, number: int) -> None:
 
 
 def settled(world: World) -> bool:
-    good = [p.replica for p in world.processes.values() if not p.replica.standing.is_final]
+    good = [p.replica for p in world.processes.values() if not p.replica.status.is_final]
     heights = {replica.durable_height for replica in good}
     certified = {0 if r.certificate is None else r.certificate.height for r in good}
     return len(heights) == 1 and certified == heights
@@ -100,8 +100,8 @@ def test_a_restored_backup_costs_the_key_and_not_the_ledger() -> None:
         written(world, victim, number)
     goes_back(world, victim, backup)
     replica = world.processes[victim].replica
-    assert replica.standing is ReplicaStatus.ASKING
-    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is ReplicaStatus.BEHIND)
+    assert replica.status is ReplicaStatus.CHECKING
+    assert world.run(world.now_ms + 5_000, stop=lambda: replica.status is ReplicaStatus.ROLLED_BACK)
     signed_before = dict(world.watch.signed_checkpoints)
     other = next(node for node in world.nodes if node != victim)
     for number in range(10, 13):
@@ -113,11 +113,11 @@ def test_a_restored_backup_costs_the_key_and_not_the_ledger() -> None:
         if (node, height) not in signed_before
     }
     assert victim not in new
-    assert "behind" in alarms(world, victim)
+    assert "rolled-back" in alarms(world, victim)
     assert isinstance(world.submit(victim, dataset_record(world, victim, 99)), ports.Rejected)
     world.crash(victim)
     world.start(victim)
-    assert world.processes[victim].replica.standing is ReplicaStatus.BEHIND
+    assert world.processes[victim].replica.status is ReplicaStatus.ROLLED_BACK
     check_agreement(world)
     check_acknowledged(world, {node: world.disks[node] for node in world.nodes if node != victim})
 
@@ -151,7 +151,7 @@ def test_peers_that_were_restarted_still_know_what_a_store_that_went_back_signed
             world.start(node)
     goes_back(world, victim, backups[victim])
     replica = world.processes[victim].replica
-    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is ReplicaStatus.BEHIND)
+    assert world.run(world.now_ms + 5_000, stop=lambda: replica.status is ReplicaStatus.ROLLED_BACK)
 
 
 def test_an_emptied_disk_under_the_old_key_is_noticed_before_the_node_speaks() -> None:
@@ -160,7 +160,7 @@ def test_an_emptied_disk_under_the_old_key_is_noticed_before_the_node_speaks() -
     victim = follower(world)
     goes_back(world, victim, Disk())
     replica = world.processes[victim].replica
-    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing is ReplicaStatus.BEHIND)
+    assert world.run(world.now_ms + 5_000, stop=lambda: replica.status is ReplicaStatus.ROLLED_BACK)
     assert (victim, 1) not in {
         at for at, _ in world.watch.signed_checkpoints.items()
     } or replica.durable_height == 0
@@ -176,9 +176,9 @@ def test_a_lying_peer_that_has_forgotten_everything_does_not_hide_it_from_the_ot
     replica = world.processes[victim].replica
     liar = next(node for node in world.nodes if node not in (victim, leader(world)))
     replica.receive(liar, PromiseResponse(None, 0, 0, 0))
-    assert replica.standing is ReplicaStatus.ASKING
-    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing.is_final)
-    assert replica.standing is ReplicaStatus.BEHIND
+    assert replica.status is ReplicaStatus.CHECKING
+    assert world.run(world.now_ms + 5_000, stop=lambda: replica.status.is_final)
+    assert replica.status is ReplicaStatus.ROLLED_BACK
 
 
 @pytest.mark.parametrize("index", [0, 5, 2**63 - 1])
@@ -192,7 +192,7 @@ def test_a_peers_mere_word_on_a_promise_changes_nothing(index: int) -> None:
     top = 2**63 - 1
     for seal in (b"", bytes(32), sealed(world.processes[liar].replica, top, index)):
         replica.receive(liar, PromiseResponse(None, top, top, index, seal, seal))
-    assert replica.standing is ReplicaStatus.GOOD
+    assert replica.status is ReplicaStatus.ACTIVE
     written(world, victim, 2)
 
 
@@ -206,7 +206,7 @@ def test_a_promise_under_the_nodes_own_seal_withholds_votes_until_it_is_void() -
     term = replica.raft.term
     seal = sealed(replica, term, height + 3)
     replica.receive(leader(world) or b"", PromiseResponse(None, 0, term, height + 3, b"", seal))
-    assert replica.standing is ReplicaStatus.WITHHOLDING
+    assert replica.status is ReplicaStatus.RECOVERING
     asker = next(node for node in world.nodes if node != victim)
     request = messages.VoteRequest(term + 1, 10_000, term + 1, 0)
     receive(world, victim, asker, request)
@@ -214,7 +214,7 @@ def test_a_promise_under_the_nodes_own_seal_withholds_votes_until_it_is_void() -
     assert (victim, term + 1) not in world.watch.votes
     for number in range(2, 7):
         written(world, asker, number)
-    assert replica.standing is ReplicaStatus.GOOD
+    assert replica.status is ReplicaStatus.ACTIVE
     check_agreement(world)
 
 
@@ -236,11 +236,11 @@ def test_a_vote_that_the_disk_lost_within_its_term_is_not_given_to_another() -> 
     receive(world, voter, candidate, request)
     assert world.run(world.now_ms + 20, stop=lambda: disk.hard_state.vote == candidate)
     world.run(world.now_ms + 10)
-    told = world.processes[candidate].replica._memory.told(voter)
+    told = world.processes[candidate].replica._peer_promises.response_for(voter)
     before.watermark = before.watermark_before
     goes_back(world, voter, before)
     world.wires.cuts.add((voter, candidate))
-    assert receive(world, voter, candidate, told).standing is ReplicaStatus.WITHHOLDING
+    assert receive(world, voter, candidate, told).status is ReplicaStatus.RECOVERING
     assert receive(world, voter, boss, request).raft.vote is None
 
 
@@ -254,14 +254,14 @@ def test_a_node_that_withholds_votes_does_not_stand_when_the_leader_hands_over()
     seal = sealed(replica, term + 1, 0)
     replica.receive(boss, PromiseResponse(None, term + 1, 0, 0, seal))
     assert world.run(world.now_ms + 5_000, stop=lambda: replica.raft.leader == boss)
-    assert replica.standing is ReplicaStatus.WITHHOLDING
+    assert replica.status is ReplicaStatus.RECOVERING
     receive(world, victim, boss, messages.TimeoutNow(term, world.opened(term + 1).consents))
     assert (replica.raft.term, replica.raft.role) == (term, Role.FOLLOWER)
 
 
 def sealed(replica: Replica, term: int, index: int) -> bytes:
     """Seal a promise as this replica's node."""
-    return replica._proposals.seal(term=term, index=index)
+    return replica._proposals.mac(term=term, index=index)
 
 
 def forged_checkpoint(world: World, height: int) -> Checkpoint:
@@ -301,7 +301,7 @@ def test_no_single_forged_message_halts_a_node() -> None:
     receive(world, node, liar, Cosignatures((as_signed(forged, only),)))
     receive(world, node, liar, CertificateAnnouncement(b"\xc1 no certificate at all"))
     written(world, node, 2)
-    assert world.processes[node].replica.standing is ReplicaStatus.GOOD
+    assert world.processes[node].replica.status is ReplicaStatus.ACTIVE
     assert "contradicted" not in alarms(world, node)
     kept = evidence(world.disks[node])
     assert len(kept) == 1 and isinstance(kept[0], SignedTwice | SignedOther)
@@ -318,8 +318,8 @@ def test_a_certificate_that_contradicts_the_ledger_ends_the_service_and_is_kept(
         Certificate.of(forged, list(cosigned(forged, signers))).to_bytes()
     )
     replica = receive(world, node, others[3], news)
-    assert world.run(world.now_ms + 5_000, stop=lambda: replica.standing.is_final)
-    assert replica.standing is ReplicaStatus.CONTRADICTED
+    assert world.run(world.now_ms + 5_000, stop=lambda: replica.status.is_final)
+    assert replica.status is ReplicaStatus.CONTRADICTED
     signed_before = dict(world.watch.signed_checkpoints)
     assert world.run(
         world.now_ms + 5_000,
@@ -337,7 +337,7 @@ def test_a_certificate_that_contradicts_the_ledger_ends_the_service_and_is_kept(
     assert len(kept) == 1
     world.crash(node)
     world.start(node)
-    assert world.processes[node].replica.standing is ReplicaStatus.CONTRADICTED
+    assert world.processes[node].replica.status is ReplicaStatus.CONTRADICTED
 
 
 def test_what_is_kept_against_one_node_is_bounded() -> None:
@@ -377,7 +377,7 @@ def test_an_append_that_would_replace_a_committed_entry_is_refused_kept_and_surv
     append = messages.Append(term, height - 1, previous.term, (entry,), height)
     receive(world, node, boss, append)
     written(world, node, 2)
-    assert replica.standing is ReplicaStatus.GOOD
+    assert replica.status is ReplicaStatus.ACTIVE
     found = [each for each in evidence(world.disks[node]) if isinstance(each, CommittedReplaced)]
     assert len(found) == 1
     assert found[0].sender == boss

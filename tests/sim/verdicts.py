@@ -8,8 +8,13 @@ from collections.abc import Iterator
 
 from support.factories import node_description
 
-from audit.evidence.equivocation import blame
-from audit.evidence.statements import CheckpointSignature, Signatory, Statements, signatories_of
+from audit.evidence.equivocation import find_equivocations
+from audit.evidence.statements import (
+    CheckpointSignature,
+    Signatory,
+    Statements,
+    genesis_signatories,
+)
 from ledger import store_keys
 from ledger.blocks import VoterSets, parse_block_header
 from ledger.checkpoints import (
@@ -30,7 +35,7 @@ from sim.world import World
 
 def everybody(world: World) -> dict[NodeId, Signatory]:
     """Return all nodes that ever existed here, with their keys."""
-    found = signatories_of(world.consortium.genesis_file.genesis)
+    found = genesis_signatories(world.consortium.genesis_file.genesis)
     for node, number in world.number_of.items():
         department = world.department_of[node]
         found[node] = Signatory(department, node_description(department, number).proposal_key)
@@ -41,11 +46,11 @@ def accused(world: World) -> frozenset[bytes]:
     """Return the nodes that the auditor accuses, although she also gets forgeries (A10)."""
     signatories = everybody(world)
     forged = Checkpoint(world.consortium.ledger_id, 1, 2, b"\x07" * 32)
-    found = blame(
+    found = find_equivocations(
         signatories,
         world.consortium.ledger_id,
         stores_of(world),
-        more=Statements(
+        extra=Statements(
             tuple(
                 CheckpointSignature(forged, Cosignature(node, 0, bytes(64))) for node in world.nodes
             )
@@ -137,8 +142,8 @@ def check_verdict(world: World) -> None:
     assert named <= world.liars, "an honest node is accused"
     world.counts["liar-named"] += len(named)
     if conflicting(world):
-        lying_voters = world.consortium.genesis_file.genesis.lying_voters
-        assert len(world.liars) > lying_voters, "a fork that genesis rules out"
+        byzantine_voters = world.consortium.genesis_file.genesis.byzantine_voters
+        assert len(world.liars) > byzantine_voters, "a fork that genesis rules out"
         world.counts["certified-fork"] += 1
         assert named, "a certified fork names nobody"
     check_evidence(world)

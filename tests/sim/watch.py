@@ -46,7 +46,7 @@ from consensus.leader import ProgressState
 from consensus.types import is_majority
 from ledger import store_keys
 from ledger.blocks import parse_entry
-from ledger.checkpoints import check_form, required_sets
+from ledger.checkpoints import check_signers, required_sets
 from ledger.evidence import parse_evidence
 from ledger.statements import entry_hash, term_statement
 from ledger.types import Height
@@ -319,7 +319,7 @@ class Watch:
             if step.action == "leave-joint":
                 heights = range(chain.tip.height, 0, -1)
                 entered = next(at for at in heights if chain.changes_voters(Height(at)))
-                known = replica._cosigning.certified_height
+                known = replica._cosigner.certified_height
                 assert known >= entered, "joint voters are left before they are certified"
 
     def _committed(self, seen: _Seen, raft: Raft, *, led: bool) -> None:
@@ -563,11 +563,11 @@ class Watch:
         before = replica.chain.voters_at(Height(certificate.height - 1))
         after = replica.chain.voters_at(Height(certificate.height))
         sets = required_sets(before, after)
-        check_form(
+        check_signers(
             certificate,
             ledger_id=self._ledger_id,
             voter_sets=sets,
-            lying_voters=replica.chain.lying_voters,
+            byzantine_voters=replica.chain.byzantine_voters,
         )
         body = certificate.checkpoint.body()
         mark = self._disks[place].values.get(store_keys.SIGNED_MARK, bytes(8))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from consensus.messages import AppendReply, HeartbeatReply
 from ledger.codec import encode
-from node.replica.messages import PEER_MESSAGE, CertifiedBlocks, is_known_to
+from node.replica.messages import PEER_MESSAGE, CertifiedBlocks, is_supported
 from sim.processes import Process
 
 if TYPE_CHECKING:
@@ -43,9 +43,9 @@ class Wires:
         if other[:32] not in near.peers or one[:32] not in far.peers:
             return
         version = min(near.version, far.version)
-        self._world.give(one, near.replica.connected, other[:32], version)
+        self._world.give(one, near.replica.on_connected, other[:32], version)
         if processes.get(one) is near and processes.get(other) is far:
-            self._world.give(other, far.replica.connected, one[:32], version)
+            self._world.give(other, far.replica.on_connected, one[:32], version)
 
     def members_changed(self, place: bytes, process: Process) -> None:
         """Take a process's new list of members, and connect it to the new ones."""
@@ -61,7 +61,7 @@ class Wires:
         Older versions, which lack such blocks, neither ask nor answer.
         """
         world = self._world
-        wanted = process.replica.blocks_wanted()
+        wanted = process.replica.fallback_blocks_request()
         if wanted is None:
             return
         other = world.tape.choice(world.nodes)
@@ -70,7 +70,7 @@ class Wires:
         cut = cut or self.filters.get((other, place)) is CertifiedBlocks
         if other == place or asked is None or asked.paused or cut or place not in asked.peers:
             return
-        if not is_known_to(wanted, min(process.version, asked.version)):
+        if not is_supported(wanted, min(process.version, asked.version)):
             return
         answer = asked.replica.blocks_for(place, wanted)
         if answer is not None and world.lying is not None and other in world.liars:
@@ -83,7 +83,7 @@ class Wires:
         process = self._world.alive(place, life)
         if process is not None and not process.paused:
             self._world.count("fetched-outside")
-            self._world.give(place, process.replica.fetched, answer)
+            self._world.give(place, process.replica.on_blocks_fetched, answer)
 
     def send(self, place: bytes, process: Process, peer: bytes, message: Any) -> None:
         """Send a replica's message."""

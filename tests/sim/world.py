@@ -218,7 +218,7 @@ class World:
                 self.watch.admitted(place)
             if place[:32] not in self.liars:
                 self.watch.started(place, replica)
-            if replica.standing.is_final and disk.damaged:
+            if replica.status.is_final and disk.damaged:
                 raise StoreBehind("the key is spent")
         except (NodeError, LogBroken, LedgerError) as error:
             self._ends(place, error)
@@ -246,7 +246,7 @@ class World:
                 signed_height=0 if signed is None else store_keys.read_number(signed),
             )
         except StoreBehind:
-            self.spent[place] = ReplicaStatus.BEHIND
+            self.spent[place] = ReplicaStatus.ROLLED_BACK
         return self.spent.get(place)
 
     def crash(self, place: bytes) -> None:
@@ -374,7 +374,7 @@ class World:
             return
         process.ticks += 1
         if disk_stalls(self, process):
-            self.give(place, process.replica.abdicate)
+            self.give(place, process.replica.step_down)
         if self.alive(place, life) is not None:
             process.rests = process.rest_ticks > 0 and not process.turn_due
             self.give(place, process.replica.tick)
@@ -383,14 +383,14 @@ class World:
             self._may_lead(process)
             if process.ticks % FETCH_TICKS == 0:
                 self.wires.fetch(place, process)
-            check_intake(process.replica._intake, self.settings.intake)
+            check_intake(process.replica._mempool, self.settings.mempool)
             if process.ticks % BOUNDS_TICKS == 0:
                 check_bounds(process.replica, self.settings)
 
     def _may_lead(self, process: Process) -> None:
         """Check that a leader's disk works and that it hears a quorum in its ticks (R10, R47)."""
         raft = process.replica.raft
-        if raft.role is not Role.LEADER or process.replica.standing.is_final:
+        if raft.role is not Role.LEADER or process.replica.status.is_final:
             return
         waited_ms = self.now_ms - process.writing_since_ms if process.writing else 0
         assert waited_ms <= 3 * self.options.timeout_ms, "it leads while its disk stalls"
@@ -418,7 +418,7 @@ class World:
             urgent = [each for each in sent if not isinstance(each, CertificateRequest)]
             assert not urgent, "a tick that may come late had something urgent to do"
             self.counts["idle-tick"] += 1
-        process.rest_ticks = process.rest_ticks - 1 if process.rests else process.replica.rest_ticks
+        process.rest_ticks = process.rest_ticks - 1 if process.rests else process.replica.idle_ticks
         for effect in effects:
             if process.fuse is not None:
                 process.fuse -= 1
@@ -479,8 +479,8 @@ class World:
                 self.alarms.append((place, effect))
             case ports.MembersChanged():
                 self.wires.members_changed(place, process)
-            case ports.KeySpent() if place[:32] not in self.liars:
-                self._key_is_spent(place, process, ReplicaStatus(effect.standing))
+            case ports.KeyDisabled() if place[:32] not in self.liars:
+                self._key_is_spent(place, process, ReplicaStatus(effect.status))
 
     def _key_is_spent(self, place: bytes, process: Process, standing: ReplicaStatus) -> None:
         """Check a node that ends its service. Only one whose leaving is certified may retire."""
@@ -489,7 +489,7 @@ class World:
             tip = process.replica.chain.tip
             assert is_gone(process.replica, place), "it was not retired, and it stops"
             assert not _among(place, tip.voters.sets()), "a voter stops"
-            chain, known = process.replica.chain, process.replica._cosigning.certified_height
+            chain, known = process.replica.chain, process.replica._cosigner.certified_height
             left = tip.height
             while left and not _among(place, chain.voters_at(Height(left - 1)).sets()):
                 left -= 1
@@ -513,9 +513,9 @@ class World:
             self.crash(place)
             self.restart_later(place)
         elif process.paused:
-            process.inbox.append((self.give, (place, process.replica.persisted, batch.number)))
+            process.inbox.append((self.give, (place, process.replica.on_persisted, batch.number)))
         else:
-            self.give(place, process.replica.persisted, batch.number)
+            self.give(place, process.replica.on_persisted, batch.number)
 
     def _land_batch(self, place: bytes, batch: ports.Batch) -> None:
         disk = self.disks[place]
@@ -545,9 +545,9 @@ class World:
         if process is None:
             return
         if process.paused:
-            process.inbox.append((self.give, (place, process.replica.verified, effect, results)))
+            process.inbox.append((self.give, (place, process.replica.on_verified, effect, results)))
         else:
-            self.give(place, process.replica.verified, effect, results)
+            self.give(place, process.replica.on_verified, effect, results)
 
     def resume(self, place: bytes, life: int) -> None:
         """Resume a paused process, and give it all waiting inputs at once."""
@@ -575,10 +575,10 @@ class World:
         record = parse_record(raw)
         self.history.append_begins(record.record_id)
         taken = self.give(node, process.replica.submit, record)
-        check_intake(process.replica._intake, self.settings.intake)
+        check_intake(process.replica._mempool, self.settings.mempool)
         if isinstance(taken, ports.Rejected) and taken.code == "busy":
             self.count("busy", step=False)
-        if isinstance(taken, ports.Rejected) and taken.code != "key-spent":
+        if isinstance(taken, ports.Rejected) and taken.code != "key-disabled":
             self.history.append_ends(record.record_id, taken)
         return taken
 

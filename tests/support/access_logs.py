@@ -23,7 +23,7 @@ from contracts.exchanges import Receipt, ReceiptLine, Receipts, subjects_root
 from contracts.grants import GrantApprove
 from contracts.registry import CONTRACTS
 from contracts.subjects import SubjectsKey, subject_tag
-from contracts.usage_index import COVERED, SubjectsIndex, SubjectsRecount
+from contracts.usage_index import COVERED_GRANTS_KEY, SubjectsIndex, SubjectsRecount
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.vrf import VrfKey
@@ -95,14 +95,14 @@ def persons_list(
         found = persons_uses(store.get, key, grant_id, 1, person)
         named = {"identifier": person, "grant_id": grant_id.hex(), "epoch": 1}
         people.append(named | {"tag_proof": _text(found.tag_proof)} | _path(found.shown))
-    covered = _path(proven_uses(store.get, COVERED))
+    covered = _path(proven_uses(store.get, COVERED_GRANTS_KEY))
     index_view = {"until_ms": UNTIL_MS, "covered": covered, "people": people}
     return {
         "format": "concordat/uses/1",
         "person": {"identifiers": [person], "represented_until_ms": None},
-        "offices": [{"department": "health", "title": "Health", "index": index_view}],
-        "uses": listed,
-        "more": False,
+        "providers": [{"department": "health", "title": "Health", "index": index_view}],
+        "entries": listed,
+        "has_more": False,
         "proof": Prover(branch.genesis, branch).indexes({"health": UNTIL_MS}).decode(),
     }, branch.genesis.to_json().decode()
 
@@ -128,7 +128,7 @@ def _path(shown: ProvenUses) -> dict[str, Any]:
     return {
         "items": _text(*shown.uses),
         "siblings": _text(*shown.proof.siblings),
-        "other": other and {"place": _text(other.place), "value_hash": _text(other.value_hash)},
+        "other": other and {"key_hash": _text(other.key_hash), "value_hash": _text(other.value_hash)},
     }
 
 

@@ -16,11 +16,11 @@ Visiting: TypeAlias = Callable[..., Awaitable[httpx2.Response]]
 
 
 @asynccontextmanager
-async def visiting(service: Department, role: Role) -> AsyncIterator[Visiting]:
+async def visiting(department: Department, role: Role) -> AsyncIterator[Visiting]:
     """Sign somebody in who has this role."""
-    secret = service.tokens.add(name="ann", role=role, expires_at_ms=2**50)
+    secret = department.tokens.add(name="ann", role=role, expires_at_ms=2**50)
     async with httpx2.AsyncClient(
-        transport=httpx2.ASGITransport(app=make_app(service)),
+        transport=httpx2.ASGITransport(app=make_app(department)),
         base_url="http://node",
         headers={"Sec-Fetch-Site": "same-origin"},
         follow_redirects=True,

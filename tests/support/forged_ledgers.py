@@ -10,10 +10,10 @@ from pathlib import Path
 
 from audit.sources import leveldb
 from audit.verify.replay import Replay
-from contracts.consortium import next_step, voters_after
+from contracts.consortium import next_config_change, voters_after
 from contracts.governance import Ballot, Propose
 from contracts.membership import Action
-from contracts.successor_ledger import continuing_genesis
+from contracts.successor_ledger import build_successor_genesis
 from ledger import store_keys
 from ledger.blocks import BlockHeader, ConfigChange, Entry
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature_message
@@ -38,7 +38,7 @@ def cosign(consortium: Consortium, department: str, checkpoint: Checkpoint) -> C
 def continuation(branch: "Branch", certificate: Certificate) -> GenesisFile:
     """Make the signed genesis of a ledger that continues the branch after its last block."""
     consortium = branch.consortium
-    file = continuing_genesis(
+    file = build_successor_genesis(
         branch.genesis,
         branch.replay.view(),
         certificate,
@@ -53,7 +53,7 @@ def continuation(branch: "Branch", certificate: Certificate) -> GenesisFile:
 class Branch:
     """One store, which is also a source for the auditor."""
 
-    whole = True
+    is_full_store = True
 
     def __init__(self, consortium: Consortium) -> None:
         self.consortium = consortium
@@ -76,7 +76,7 @@ class Branch:
         for key in sorted(key for key in self.values if start <= key < stop):
             yield key, self.values[key]
 
-    def damage(self) -> Iterable[tuple[str, str]]:
+    def find_corruption(self) -> Iterable[tuple[str, str]]:
         return self.damages
 
     # As its makers.
@@ -112,7 +112,7 @@ class Branch:
         steps: whether the entry has the configuration step that is due. step: another step.
         """
         tip = self.replay.tip
-        step = next_step(self.replay.view(), tip.voters) if steps else step
+        step = next_config_change(self.replay.view(), tip.voters) if steps else step
         height = tip.height + 1
         time_ms = START_MS + 10_000 + 100 * height if time_ms is None else time_ms
         data = encode(Entry(time_ms, step, tuple(record.to_bytes() for record in records)))
@@ -147,7 +147,7 @@ class Branch:
         assert all(verify(r.header.key, r.statement(), r.signature) for r in records)
         made = self.replay.execute(header, records)
         assert not made.block.refused, made.block.refused
-        self.values.update(made.stored)
+        self.values.update(made.derived)
         if log:
             department = leader or self.consortium.departments[0]
             signature = self.consortium.proposal_signer(department).sign(statement)
@@ -181,7 +181,7 @@ class Branch:
 
     def change_voters(self) -> None:
         """Make a block that executes the due configuration step."""
-        step = next_step(self.replay.view(), self.replay.tip.voters)
+        step = next_config_change(self.replay.view(), self.replay.tip.voters)
         assert step is not None
         self.block(step=step)
 

@@ -6,7 +6,7 @@ from typing import Any
 from joserfc import jwt
 from joserfc.jwk import ECKey, OKPKey, RSAKey
 
-from contracts.issuers import Issuer, read_issuer
+from contracts.issuers import Issuer, issuer_from_json
 
 URL = "https://id.example"
 CLIENT_ID = "my-data"
@@ -35,7 +35,7 @@ def described(*keys: Any, **changes: Any) -> dict[str, Any]:
 
 def issuer(*keys: Any, **changes: Any) -> Issuer:
     """The same, as ballots put it in force."""
-    return read_issuer(described(*keys, **changes))
+    return issuer_from_json(described(*keys, **changes))
 
 
 def claims(number: Any, **changes: Any) -> dict[str, Any]:

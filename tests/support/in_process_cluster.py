@@ -102,7 +102,7 @@ def found_here(
 @cache
 def recovery_of(name: str) -> RecoveryKey:
     """Return the recovery key of a department, which is the same throughout this process."""
-    return RecoveryKey.draw()
+    return RecoveryKey.generate()
 
 
 def founded(folder: Path) -> Path:

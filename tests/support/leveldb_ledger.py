@@ -38,7 +38,7 @@ class _Keys:
     def sign_proposal(self, message: bytes) -> bytes:
         return self._proposal.sign(message)
 
-    def seal(self, message: bytes) -> bytes:
+    def compute_mac(self, message: bytes) -> bytes:
         return sha256(b"seal" + message).digest()
 
 
@@ -94,9 +94,9 @@ class Recorder:
     def catch_up(self, other: "Recorder") -> None:
         """Copy another node's certified blocks, as a node does that has no leader."""
         self.tick(60)
-        while (wanted := self.replica.blocks_wanted()) is not None:
+        while (wanted := self.replica.fallback_blocks_request()) is not None:
             blocks = other.replica.blocks_for(self.consortium.node_ids[self._place], wanted)
-            if blocks is None or not self.replica.fetched(blocks):
+            if blocks is None or not self.replica.on_blocks_fetched(blocks):
                 return
             self._carry_out()
             other.tick()
@@ -115,10 +115,10 @@ class Recorder:
                 match effect:
                     case ports.Persist():
                         self.store.write(effect.batch)
-                        self.replica.persisted(effect.batch.number)
+                        self.replica.on_persisted(effect.batch.number)
                     case ports.Verify():
                         results = check_all(effect.jobs)
-                        self.replica.verified(effect, results)
+                        self.replica.on_verified(effect, results)
                     case ports.Settled():
                         self.outcomes[effect.record_id] = effect.outcome
                     case _:

@@ -3,11 +3,11 @@
 from types import SimpleNamespace
 from typing import cast
 
-from node.http.app import make_routes
-from node.http.openapi import describe
+from node.http.app import create_api
+from node.http.openapi import build_openapi
 from node.tasks.department import Department
 
-APP = make_routes(cast("Department", SimpleNamespace()))
+APP = create_api(cast("Department", SimpleNamespace()))
 """The application. It needs no node to name its routes."""
 
-DESCRIBED = describe(APP)
+DESCRIBED = build_openapi(APP)

@@ -85,7 +85,7 @@ class SignedProposals:
     def check_term(self, *, voter: bytes, term: int, signature: bytes) -> bool:
         return signature == digest(voter, b"term", term)
 
-    def seal(self, *, term: int, index: int) -> bytes:
+    def mac(self, *, term: int, index: int) -> bytes:
         """Return no seal, to keep messages short. test_core_terms.py checks seals."""
         return b""
 

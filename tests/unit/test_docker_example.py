@@ -33,7 +33,7 @@ def test_the_example_loads_and_has_every_setting_with_its_default() -> None:
                 assert getattr(getattr(config, name), field.name) == field.default
     text = EXAMPLE.read_text(encoding="utf-8")
     for form in SECTIONS.values():
-        assert all(field.metadata["meaning"] in text for field in fields(form))
+        assert all(field.metadata["description"] in text for field in fields(form))
 
 
 def test_locks_of_the_image_agree_with_the_project() -> None:

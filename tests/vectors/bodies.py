@@ -19,12 +19,12 @@ from contracts.grants import (
     GrantRequest,
     PartialApproval,
 )
-from contracts.inquiries import QuestionAnswer, QuestionAsk
+from contracts.inquiries import InquiryOpen, InquiryReply
 from contracts.limits import Hours, Limits, Rate
 from contracts.policies import Citation, GrantForbid, GrantPermit, PolicyPublish
 from contracts.shared_documents import DocumentPublish
 from contracts.subjects import SubjectsKey
-from contracts.usage_index import SubjectsIndex, SubjectsRecount, SubjectUses, use_of
+from contracts.usage_index import IndexEntry, SubjectsIndex, SubjectsRecount, encode_access_item
 from contracts.vocabularies import Term, Vocabulary, parse_vocabulary
 from ledger.codec import Decoder, encode
 from ledger.tree import EMPTY_LIST
@@ -103,14 +103,14 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
     (
         "question ask",
         "An auditor's question about a grant.",
-        QuestionAsk("housing", "rate", _ID, 5, "why so many?"),
+        InquiryOpen("housing", "rate", _ID, 5, "why so many?"),
     ),
     (
         "question ask without grant",
         "One about requests without a grant.",
-        QuestionAsk("housing", "denials", None, 0, "who asked?"),
+        InquiryOpen("housing", "denials", None, 0, "who asked?"),
     ),
-    ("question answer", "Its answer.", QuestionAnswer(_ID, "a new clerk learned the register")),
+    ("question answer", "Its answer.", InquiryReply(_ID, "a new clerk learned the register")),
     ("subjects key", "The key of a grant's subject tags.", SubjectsKey(_ID, 1, _OTHER)),
     ("subjects index", "An index of uses.", SubjectsIndex(5, _OTHER, 2)),
     (
@@ -121,7 +121,9 @@ BODIES: tuple[tuple[str, str, Any], ...] = (
     (
         "subject uses",
         "What an index has at the tag of somebody who was asked about twice.",
-        SubjectUses(_ID, EMPTY_LIST.append([use_of(_OTHER, 0), use_of(_OTHER, 9)])),
+        IndexEntry(
+            _ID, EMPTY_LIST.append([encode_access_item(_OTHER, 0), encode_access_item(_OTHER, 9)])
+        ),
     ),
     ("receipts", "Two exchanges under one grant.", Receipts((_LINE,))),
     ("receipt", "One exchange.", Receipt(_ID, _OTHER, _ID, _OTHER, 3, 400, 2, _ID, _OTHER)),

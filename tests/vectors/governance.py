@@ -11,20 +11,20 @@ from contracts.keys import KeyAdd, KeyRecover
 from contracts.membership import (
     ACTIONS,
     Action,
+    AddIssuer,
     AdmitDepartment,
     AdmitNode,
     AdoptDocument,
     ChangeSetting,
     ChangeVoters,
-    EndIssuer,
-    NameIssuer,
-    RaiseRules,
+    RemoveIssuer,
     ReplaceNode,
     ResumeDepartment,
     RetireDepartment,
     RetireNode,
     RevokeKey,
     SuspendDepartment,
+    UpgradeRules,
 )
 from ledger.genesis import RecordKey
 from ledger.statements import key_recovery_statement, record_key_statement
@@ -51,10 +51,10 @@ PROPOSED: tuple[Action, ...] = (
     RevokeKey(CITY.record_signer("health").public_key),
     AdoptDocument("calendar", "health", bytes(range(32))),
     ChangeSetting("voters-min", 1),
-    RaiseRules(2),
-    RaiseRules(2, calls_off=True),
-    NameIssuer(ISSUER),
-    EndIssuer(ISSUER.url),
+    UpgradeRules(2),
+    UpgradeRules(2, cancel=True),
+    AddIssuer(ISSUER),
+    RemoveIssuer(ISSUER.url),
 )
 
 KEY_ADD = KeyAdd(
@@ -83,7 +83,7 @@ def governance_vectors() -> Iterator[Vector]:
     """Bodies of records about the consortium."""
     for action in PROPOSED:
         name = ACTIONS[type(action)].name
-        if action == RaiseRules(2, calls_off=True):
+        if action == UpgradeRules(2, cancel=True):
             name += "-off"
         yield packed(
             f"propose/{name}",

@@ -13,11 +13,11 @@ from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import RIGHT, TAG_KEY, dataset, grant_request, receipts
 
-from audit.evidence.equivocation import blame
-from audit.evidence.format import check_evidence, evidence_file
-from audit.evidence.statements import signatories_of
+from audit.evidence.equivocation import find_equivocations
+from audit.evidence.format import build_evidence_file, check_evidence
+from audit.evidence.statements import genesis_signatories
 from audit.proofs.build import Prover
-from audit.proofs.check import Proved, check_proof
+from audit.proofs.check import VerifiedProof, check_proof
 from audit.usage_index import OpenedTags, due, extended, left_out, result
 from contracts.calendars import DAY_MS
 from contracts.exchanges import Receipt, ReceiptLine, Receipts, subjects_root
@@ -84,7 +84,7 @@ def left_out_proof(branch: Branch) -> bytes:
     branch.certify(consortium.departments)
     found = left_out(extended({}.get, whole, 3 * [opened]).get, theirs.get, index.root)
     assert found is not None
-    return Prover(branch.genesis, branch).left_out("health", until_ms, found, opened)
+    return Prover(branch.genesis, branch).omission("health", until_ms, found, opened)
 
 
 def golden_proofs() -> dict[str, bytes]:
@@ -103,14 +103,16 @@ def golden_proofs() -> dict[str, bytes]:
         "datasets.json": prover.datasets("health"),
         "timeline.json": prover.timeline(revoked),
         "emergencies.json": prover.emergencies(),
-        "left-out.json": left_out_proof(branch.copy()),
+        "omission.json": left_out_proof(branch.copy()),
     }
     other = branch.copy()
     for each, name in ((branch, "one"), (other, "other")):
         each.block(dataset(consortium, "health", name), leader="housing")
         each.certify(("civil-affairs", "health"))
-    found = blame(signatories_of(genesis.genesis), genesis.ledger_id, (branch, other))
-    return files | {"evidence.json": evidence_file(found, genesis)}
+    found = find_equivocations(
+        genesis_signatories(genesis.genesis), genesis.ledger_id, (branch, other)
+    )
+    return files | {"evidence.json": build_evidence_file(found, genesis)}
 
 
 def golden_shown(files: Mapping[str, bytes]) -> bytes:
@@ -125,7 +127,7 @@ def golden_shown(files: Mapping[str, bytes]) -> bytes:
     return json.dumps(shown, indent=1).encode("ascii") + b"\n"
 
 
-def shown_by(proved: Proved) -> dict[str, Any]:
+def shown_by(proved: VerifiedProof) -> dict[str, Any]:
     """All that a proof shows, as JSON values."""
     return {
         "ledger_id": proved.ledger_id.hex(),
@@ -136,6 +138,6 @@ def shown_by(proved: Proved) -> dict[str, Any]:
         "signers": list(proved.signers),
         "voters": proved.voters,
         "kind": proved.kind,
-        "words": list(proved.words),
+        "words": list(proved.sentences),
         "facts": proved.facts,
     }

@@ -8,7 +8,7 @@ from vectors.sample import PAGES, STATE, STATE_ROOT
 
 from ledger.notes import ED25519_TYPE, key_id
 from ledger.state_tree import EMPTY, StateTree
-from ledger.store_keys import place_of
+from ledger.store_keys import hash_key
 from ledger.tree import (
     CompactRange,
     ListHead,
@@ -51,7 +51,7 @@ def place_vectors() -> Iterator[Vector]:
         ("one-byte-more", b"grant/" + bytes(range(33))),
     ):
         what = "Where a key of the state lies."
-        yield vector(f"place/{name}", "place", what, place_of(key), key=key)
+        yield vector(f"place/{name}", "place", what, hash_key(key), key=key)
 
 
 def state_vectors() -> Iterator[Vector]:

@@ -26,7 +26,7 @@ def named(url: str, key: ECKey, portal: str) -> dict[str, Any]:
         "person_claim": "sub",
         "portals": [{"department": portal, "client_id": CLIENT}],
     }
-    return {"action": "name-issuer", "issuer": issuer}
+    return {"action": "add-issuer", "issuer": issuer}
 
 
 def make_certificate(path: Path) -> None:

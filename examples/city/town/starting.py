@@ -38,8 +38,8 @@ from city.town.registers import Person, ago, lines, table, tests_script
 PROGRAMS = {"concordat": cli.main.main, "concordat-node": node.admin.commands.main}
 
 SETTINGS = (
-    *("department-ballots-percent=50", "setting-ballots-percent=50"),
-    *("emergency-exchanges-max=1000000", "index-every-ms=300000"),
+    *("department-threshold-percent=50", "setting-threshold-percent=50"),
+    *("emergency-exchanges-max=1000000", "index-interval-ms=300000"),
 )
 """Half of the members decide, a whole city may show its health code, and people see who used their
 data after five minutes."""
@@ -150,7 +150,7 @@ class Town(Cluster):
         make_certificate(made)
         portal.launcher = ("env", f"SSL_CERT_FILE={made}")
         with (portal.folder / "node.toml").open("a", encoding="utf-8") as file:
-            file.write(f'\n[console]\naddress = "{portal.url}"\n')
+            file.write(f'\n[console]\npublic_url = "{portal.url}"\n')
         return made
 
     def _serve(
@@ -189,7 +189,7 @@ class Town(Cluster):
 
     def _enrol_guest(self, name: str, title: str, host: Department) -> None:
         """Make a guest's own keys, and its folder at the host."""
-        own, folder = self.folder / f"{name}-keys", host.folder / "guests" / name
+        own, folder = self.folder / f"{name}-keys", host.folder / "hosted" / name
         named = ("--department", name, "--title", title, "--join", str(self.genesis))
         command("concordat-node", "enrol", str(own), *named)
         config = ("--config", str(host.folder / "node.toml"))
@@ -210,9 +210,9 @@ class Town(Cluster):
         for host in NODES:
             folder = self[host].folder
             served = [each for each in self.guests if self[each].folder.parent.parent == folder]
-            entries = "".join(f'{each} = "guests/{each}"\n' for each in served)
+            entries = "".join(f'{each} = "hosted/{each}"\n' for each in served)
             with (folder / "node.toml").open("a", encoding="utf-8") as file:
-                file.write(f"\n[guests]\n{entries}")
+                file.write(f"\n[hosted_departments]\n{entries}")
         self._sqlite(
             "civil-affairs/residents",
             [(p.id_number, p.name, str(p.born), p.address, int(p.registered)) for p in people],

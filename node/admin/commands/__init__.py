@@ -37,7 +37,7 @@ COMMANDS = (
     keys.key,
     keys.record_key,
     recovery.replace_identity,
-    recovery.continue_,
+    recovery.recover_ledger,
     backup.backup,
     backup.restore,
     backup.restore_vault,
@@ -49,7 +49,8 @@ COMMANDS = (
 def main() -> None:
     """Set up and run this department's Concordat node."""
     if not __debug__:
-        click.echo("error: python -O strips the checks that a node relies on", err=True)
+        click.echo("error: python -O disables assertions that the node relies on", err=True)
         sys.exit(1)
-    os.umask(0o077)  # also for what libraries write
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # memory has keys and people's data
+    os.umask(0o077)  # also covers files that libraries create
+    # a core dump would leak keys and personal data
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 import click
 
 from audit.sources.paths import ExistingFile
-from node.admin.commands.options import ConfigOption, explained
+from node.admin.commands.options import config_option, handle_errors
 from node.admin.commands.prompts import (
     print_admission_steps,
     print_revocation_steps,
@@ -20,91 +20,91 @@ if TYPE_CHECKING:
 
 
 @click.command()
-@ConfigOption
+@config_option
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@click.option("--verify", is_flag=True, help="Prove with the recovery key that FILE opens.")
-@explained
+@click.option("--verify", is_flag=True, help="Verify an existing FILE with the recovery key.")
+@handle_errors
 def backup(config_path: Path, file: Path, verify: bool) -> None:
-    """Write to FILE what this node alone has, encrypted for `node.backups_for`.
+    """Write a backup to FILE, encrypted for `node.backup_recipient`.
 
-    That is the configuration, tokens, the sources' passwords, the vault and the secret that opens
-    it. It has neither signing keys nor the ledger, which every member has. The node may run. An
-    older FILE stays until the new one is whole.
+    It contains the configuration, tokens, source credentials, the vault and the vault's secret. It
+    contains neither signing keys nor the ledger, which every member has. The node may keep running.
+    An existing backup is replaced atomically.
 
     \b
     concordat-node backup /mnt/backups/housing.backup
     concordat-node backup --verify /mnt/backups/housing.backup
     """
-    from node.admin.backup import make_backup, read_backup
+    from node.admin.backup import create_backup, read_backup
 
     if verify:
         key = read_recovery_key()
-        with file.open("rb") as opened:
-            made = read_backup(opened, key)
+        with file.open("rb") as stream:
+            contents = read_backup(stream, key)
     else:
-        made = make_backup(config_path, file)
-    click.echo(f"backup:      {file}  of {made.department}'s node, {made.made}")
-    click.echo(f"files:       {', '.join(made.files)}")
-    click.echo(f"vault:       {made.vault_bytes} bytes")
+        contents = create_backup(config_path, file)
+    click.echo(f"backup:      {file}  of {contents.department}'s node, {contents.created_at}")
+    click.echo(f"files:       {', '.join(contents.files)}")
+    click.echo(f"vault:       {contents.vault_bytes} bytes")
 
 
 @click.command()
 @click.argument("file", type=ExistingFile)
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
-@click.option("--rpc-address", help="host:port for peers; as before unless given.")
-@click.option("--outside", is_flag=True, help="Also write what the node kept outside its folder.")
-@explained
-def restore(file: Path, folder: Path, rpc_address: str | None, outside: bool) -> None:
-    """Make a new node in FOLDER from the backup FILE, in the place of one that is lost.
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
+@click.option("--rpc-address", help="host:port for peers; default: the old node's.")
+@click.option("--outside", is_flag=True, help="Also restore files outside the node's directory.")
+@handle_errors
+def restore(file: Path, directory: Path, rpc_address: str | None, outside: bool) -> None:
+    """Replace a lost node by restoring the backup FILE into DIRECTORY.
 
-    It asks for the recovery key. The node gets new signing keys, so the other departments have to
-    admit it: the command prints what another member has to propose. If FILE is of a department that
-    this one hosts, it prints how the host signs for it again.
+    Prompts for the recovery key. The node gets new signing keys, so the other departments have to
+    admit it; the command prints the proposal that another member has to submit. For the backup of a
+    hosted department, it prints how to authorize the host again.
     """
     from node.admin.backup import restore as restore_node
 
     key = read_recovery_key()
-    with file.open("rb") as opened:
-        done = restore_node(opened, key, folder, rpc_address=rpc_address, outside=outside)
-    _say_age_of(done.backup)
-    click.echo("tokens:      those revoked since then count again: `concordat-node token list`")
-    if done.enrolment is None:
-        _say_how_to_host_again(done.config)
+    with file.open("rb") as stream:
+        result = restore_node(stream, key, directory, rpc_address=rpc_address, outside=outside)
+    _print_backup_time(result.backup)
+    click.echo("tokens:      those revoked since are valid again: `concordat-node token list`")
+    if result.enrolment is None:
+        _print_rehosting_steps(result.config)
         return
-    path = enrolment_path(done.config.base, done.config.node.department)
+    path = enrolment_path(result.config.base, result.config.node.department)
     click.echo(f"enrolment:   {path}")
-    click.echo(f"fingerprint: {done.enrolment.fingerprint}")
-    print_admission_steps(done.proposal, path)
-    print_revocation_steps(done.enrolment)
+    click.echo(f"fingerprint: {result.enrolment.fingerprint}")
+    print_admission_steps(result.proposal, path)
+    print_revocation_steps(result.enrolment)
 
 
-def _say_how_to_host_again(guest: Config) -> None:
-    """Print how a hosted department lets its host sign with the new keys in its folder."""
-    name = guest.node.department
-    click.echo("next:        start the host's node, and run this in its folder:")
-    click.echo(f"             concordat-node record-key new --guest {name}")
-    click.echo(f"             send {guest.path('record-key.json')} to {name}, which hands it in:")
+def _print_rehosting_steps(hosted: Config) -> None:
+    """Print how a hosted department authorizes its host's new keys."""
+    name = hosted.node.department
+    click.echo("next:        start the host's node, and run this in its directory:")
+    click.echo(f"             concordat-node record-key new --hosted-department {name}")
+    click.echo(f"             send {hosted.path('record-key.json')} to {name}, which submits it:")
     click.echo("             concordat consortium add-key record-key.json --host HOST --keys …")
-    click.echo("then:        stop the host's node, run this in its folder, and start it again:")
-    click.echo(f"             concordat-node record-key use --guest {name}")
+    click.echo("then:        stop the host's node, run this in its directory, and restart it:")
+    click.echo(f"             concordat-node record-key use --hosted-department {name}")
 
 
 @click.command("restore-vault")
-@ConfigOption
+@config_option
 @click.argument("file", type=ExistingFile)
-@explained
+@handle_errors
 def restore_vault(config_path: Path, file: Path) -> None:
-    """Take a lost vault, or the lost secret that opens it, from the backup FILE.
+    """Restore a lost vault, or its lost secret, from the backup FILE.
 
-    It asks for the recovery key. Stop the node first. If its keys are lost, run `concordat-node
-    replace-identity --force` after this, which keeps the secret.
+    Stop the node first. Prompts for the recovery key. If the node's keys are lost too, run
+    `concordat-node replace-identity --force` afterwards; it keeps the secret.
     """
     from node.admin.backup import restore_vault as restore_only_vault
 
     key = read_recovery_key()
-    with file.open("rb") as opened:
-        _say_age_of(restore_only_vault(opened, key, load_config(config_path)))
+    with file.open("rb") as stream:
+        _print_backup_time(restore_only_vault(stream, key, load_config(config_path)))
 
 
-def _say_age_of(made: "Backup") -> None:
-    click.echo(f"restored:    as of {made.made}; receipts of later exchanges do not open")
+def _print_backup_time(contents: "Backup") -> None:
+    click.echo(f"restored:    as of {contents.created_at}; later exchanges have no openings")

@@ -8,49 +8,49 @@ from pathlib import Path
 
 import click
 
-from node.admin.commands.options import ConfigOption
+from node.admin.commands.options import config_option
 
 
 @click.command()
-@ConfigOption
-@click.option("--json", "as_json", is_flag=True, help="One JSON value instead.")
+@config_option
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def doctor(config_path: Path, as_json: bool) -> None:
-    """Say whether this node is healthy, and what to do if it is not.
+    """Diagnose this node, and suggest a remedy for each problem.
 
-    Exit 0 if it is healthy, 1 if a check has failed. It also works while the node hangs or does not
-    run. Run it as root or as the node's user: it reads the node's files, and a sample from each
-    source. `concordat node status` gives the same verdict, and so does `healthy` in the answer to
-    GET /readyz.
+    Works even if the node is stopped or hung. Run it as root or as the node's user, because it
+    reads the node's files and a sample from each source. Exits with 0 if the node is healthy, and 1
+    if a check failed. `concordat node status` and the `healthy` field of GET /readyz report the
+    same result.
 
     \b
     concordat-node doctor
     """
-    _examined(config_path, as_json=as_json, live=True)
+    _report_and_exit(config_path, as_json=as_json, live=True)
 
 
 @click.command()
-@ConfigOption
-@click.option("--json", "as_json", is_flag=True, help="One JSON value instead.")
+@config_option
+@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 def check(config_path: Path, as_json: bool) -> None:
-    """Look at configuration, files and sources before the node starts or loads them.
+    """Validate the configuration, files and sources before a start or reload.
 
-    It reads a sample from each source, and names each published field that the source cannot hand
-    over. Exit 1 if a check has failed. `doctor` also examines the running node.
+    Reads a sample from each source, and reports each published field that the source cannot serve.
+    Exits with 1 if a check failed. Use `doctor` to also check the running node.
     """
-    _examined(config_path, as_json=as_json, live=False)
+    _report_and_exit(config_path, as_json=as_json, live=False)
 
 
-def _examined(config_path: Path, *, as_json: bool, live: bool) -> None:
-    """Print the checks, and end the command with the verdict."""
-    from node.admin.doctor import examine, report
+def _report_and_exit(config_path: Path, *, as_json: bool, live: bool) -> None:
+    """Print the checks, and exit with 1 if any failed."""
+    from node.admin.doctor import format_report, run_checks
     from node.tasks.health_checks import is_healthy
 
-    checks = examine(config_path, live=live)
+    checks = run_checks(config_path, live=live)
     healthy = is_healthy(checks)
     if as_json:
         value = {"healthy": healthy, "checks": [asdict(check) for check in checks]}
         click.echo(json.dumps(value, indent=2, ensure_ascii=False))
     else:
         width = shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
-        click.echo(report(checks, width=width))
+        click.echo(format_report(checks, width=width))
     sys.exit(not healthy)

@@ -1,4 +1,4 @@
-"""`init`, `enrol` and `host`: create a department's keys and folder."""
+"""`init`, `enrol` and `host`: create a department's keys and directory."""
 
 import json
 import os
@@ -11,36 +11,40 @@ from contracts.consortium import genesis_state
 from ledger.genesis import parse_enrolment_file
 from ledger.signatures import Signer
 from node.admin.commands.keys import write_record_key
-from node.admin.commands.options import ConfigOption, explained
+from node.admin.commands.options import config_option, handle_errors
 from node.admin.commands.prompts import print_admission_steps, print_recovery_key, read_recovery_key
-from node.admin.init import enrol_without_node, init_node, make_guest
+from node.admin.init import enrol_without_node, init_hosted_department, init_node
 from node.admin.recovery_key import RecoveryKey
 from node.config import load_config
 from node.credentials.identity import enrolment_path, load_genesis, read_secret, signed_record_key
 
 
 @click.command()
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
 @click.option(
     "--department", required=True, help="Short name: lower-case letters, digits, hyphens."
 )
 @click.option("--title", required=True, help="Full name of the department.")
-@click.option("--rpc-address", required=True, help="host:port under which peers reach this node.")
+@click.option("--rpc-address", required=True, help="host:port that peers connect to.")
 @click.option(
     "--rpc-listen",
-    help="host:port where this node listens for peers; default: the port of --rpc-address, on "
-    "all networks, or on loopback alone if that is its host.",
+    help=(
+        "host:port to listen on for peers. Default: the port of --rpc-address on all interfaces, "
+        "or only on loopback if --rpc-address is a loopback address."
+    ),
 )
-@click.option("--http-listen", default="127.0.0.1:8400", show_default=True, help="For apps.")
+@click.option(
+    "--http-listen", default="127.0.0.1:8400", show_default=True, help="host:port of the HTTP API."
+)
 @click.option(
     "--join",
     "genesis_path",
     type=ExistingFile,
-    help="Genesis file of the ledger to join; without it the node is a founder's.",
+    help="Genesis file of the ledger to join. Omit it for a founding member.",
 )
-@explained
+@handle_errors
 def init(
-    folder: Path,
+    directory: Path,
     department: str,
     title: str,
     rpc_address: str,
@@ -48,7 +52,7 @@ def init(
     http_listen: str,
     genesis_path: Path | None,
 ) -> None:
-    """Make keys, a configuration and the enrolment file in FOLDER.
+    """Create a node's keys, configuration and enrolment file in DIRECTORY.
 
     \b
     concordat-node init /var/lib/concordat --department housing \\
@@ -58,9 +62,9 @@ def init(
         --rpc-address fisheries.example:7400
     """
     genesis = None if genesis_path is None else load_genesis(genesis_path)
-    recovery = RecoveryKey.draw()
+    recovery = RecoveryKey.generate()
     enrolment = init_node(
-        folder,
+        directory,
         department=department,
         title=title,
         rpc_address=rpc_address,
@@ -69,27 +73,29 @@ def init(
         join=genesis,
         recovery=recovery,
     )
-    path = enrolment_path(folder, department)
-    click.echo(f"keys:        {folder / 'keys'}  (never copy them, never back them up)")
+    path = enrolment_path(directory, department)
+    click.echo(f"keys:        {directory / 'keys'}  (never copy them, never back them up)")
     click.echo(f"enrolment:   {path}")
     click.echo(f"fingerprint: {enrolment.fingerprint}")
     print_recovery_key(recovery, is_first=genesis is None)
     if genesis is None:
         click.echo(f"next:        send {path.name} to the person who assembles the genesis")
     elif any(entry.department == department for entry in genesis.genesis.departments):
-        from node.admin.replace_identity import proposal_for
+        from node.admin.replace_identity import admission_proposal
 
-        config, view = load_config(folder / "node.toml"), genesis_state(genesis.genesis)
-        proposal = proposal_for(config, view, None)
+        config, view = load_config(directory / "node.toml"), genesis_state(genesis.genesis)
+        proposal = admission_proposal(config, view, None)
         print_admission_steps(proposal, path)
         if proposal.startswith("replace-node"):
-            click.echo(f"             or, beside the present one: propose admit-node {path.name}")
+            click.echo(
+                f"             or, to keep the existing node: propose admit-node {path.name}"
+            )
     else:
         print_admission_steps(f"admit-department {path.name}", path)
 
 
 @click.command()
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
 @click.option(
     "--department", required=True, help="Short name: lower-case letters, digits, hyphens."
 )
@@ -101,39 +107,45 @@ def init(
     required=True,
     help="Genesis file of the ledger to join.",
 )
-@click.option("--recover", is_flag=True, help="It is a member, and its key is lost or stolen.")
-@explained
-def enrol(folder: Path, department: str, title: str, genesis_path: Path, recover: bool) -> None:
-    """Enrol a department that runs no node, because another one will host it.
+@click.option("--recover", is_flag=True, help="Replace an existing member's lost or stolen key.")
+@handle_errors
+def enrol(directory: Path, department: str, title: str, genesis_path: Path, recover: bool) -> None:
+    """Enrol a department that will be hosted on another department's node.
 
-    FOLDER gets the record key with which the department votes. Its host never has that key. With
-    --recover the command asks for the recovery key, and also writes record-key.json. Another member
-    hands that in with `concordat consortium recover-key`. The new key replaces all others of the
-    department, also its host's.
+    Creates in DIRECTORY the record key with which the department votes. The host never has this
+    key.
+
+    With --recover, the command prompts for the recovery key and also writes record-key.json, which
+    another member submits with `concordat consortium recover-key`. The new key replaces all of the
+    department's other keys, including its host's.
 
     \b
     concordat-node enrol transport-keys --join genesis.json \\
         --department transport --title "Transport Bureau"
     """
     genesis = load_genesis(genesis_path)
-    recovery = read_recovery_key() if recover else RecoveryKey.draw()
+    recovery = read_recovery_key() if recover else RecoveryKey.generate()
     enrolment = enrol_without_node(
-        folder, department=department, title=title, join=genesis, recovery=recovery
+        directory, department=department, title=title, join=genesis, recovery=recovery
     )
-    path = enrolment_path(folder, department)
-    click.echo(f"keys:        {folder / 'keys'}  (for the option --keys of `concordat consortium`)")
+    path = enrolment_path(directory, department)
+    click.echo(
+        f"keys:        {directory / 'keys'}  (for the option --keys of `concordat consortium`)"
+    )
     click.echo(f"enrolment:   {path}")
     click.echo(f"fingerprint: {enrolment.fingerprint}")
     if recover:
         content = signed_record_key(
-            Signer(read_secret(folder / "keys" / "record.key")),
+            Signer(read_secret(directory / "keys" / "record.key")),
             ledger_id=genesis.ledger_id,
             department=department,
             holder="the department",
             recovery=recovery.signer,
         )
-        write_record_key(folder / "record-key.json", content)
-        click.echo(f"then:        its host runs `record-key new --guest {department}`, and")
+        write_record_key(directory / "record-key.json", content)
+        click.echo(
+            f"then:        its host runs `record-key new --hosted-department {department}`, and"
+        )
         click.echo("             the department adds that key")
         return
     print_recovery_key(recovery, is_first=False)
@@ -143,32 +155,32 @@ def enrol(folder: Path, department: str, title: str, genesis_path: Path, recover
 
 @click.command()
 @click.argument("enrolment", type=ExistingFile)
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
-@ConfigOption
-@explained
-def host(enrolment: Path, folder: Path, config_path: Path) -> None:
-    """Make the FOLDER of a department that this node will host.
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
+@config_option
+@handle_errors
+def host(enrolment: Path, directory: Path, config_path: Path) -> None:
+    """Create the DIRECTORY of a department that this node will host.
 
-    ENROLMENT is the file that the department made with `concordat-node enrol`. The folder gets
-    keys, a `node.toml` for the department's sources, and the file with which the department lets
-    this node sign for it.
+    ENROLMENT is the file that the department created with `concordat-node enrol`. The directory
+    gets keys, a `node.toml` for the department's sources, and the file with which the department
+    authorizes this node to sign on its behalf.
 
     \b
     concordat-node host transport.enrolment.json \\
-        /var/lib/concordat/guests/transport
+        /var/lib/concordat/hosted/transport
     """
     config = load_config(config_path)
-    guest = parse_enrolment_file(enrolment.read_bytes())
-    made = make_guest(folder, guest, host=config)
-    name = guest.enrolment.department.department
-    click.echo(f"folder:      {folder}")
-    click.echo(f"fingerprint: {guest.fingerprint}  (compare it by telephone)")
-    click.echo(f"next:        send {made} to {name}, which hands it in:")
+    hosted = parse_enrolment_file(enrolment.read_bytes())
+    key_file = init_hosted_department(directory, hosted, host=config)
+    name = hosted.enrolment.department.department
+    click.echo(f"directory:   {directory}")
+    click.echo(f"fingerprint: {hosted.fingerprint}  (compare it by telephone)")
+    click.echo(f"next:        send {key_file} to {name}, which submits it:")
     click.echo(
-        f"             concordat consortium add-key {made.name} --host {config.node.department} "
-        "--keys …"
+        f"             concordat consortium add-key {key_file.name} --host "
+        f"{config.node.department} --keys …"
     )
-    click.echo(f"             add to {config.file.name}, then start this node again:")
-    within = os.path.relpath(folder.resolve(), config.base.resolve())  # both may move together
-    path = str(folder.resolve()) if within.startswith("..") else within
-    click.echo(f"             [guests]\n             {name} = {json.dumps(path)}")
+    click.echo(f"             add this to {config.file.name}, then restart this node:")
+    relative = os.path.relpath(directory.resolve(), config.base.resolve())  # both may be moved
+    path = str(directory.resolve()) if relative.startswith("..") else relative
+    click.echo(f"             [hosted_departments]\n             {name} = {json.dumps(path)}")

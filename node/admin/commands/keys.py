@@ -8,10 +8,10 @@ import click
 
 from ledger.checkpoints import origin
 from ledger.notes import ED25519_TYPE, verifier_key
-from node.admin.commands.options import ConfigOption, explained
+from node.admin.commands.options import config_option, handle_errors
 from node.admin.commands.prompts import read_recovery_key
 from node.admin.init import key_fingerprints
-from node.config import Config, load_config, load_guest
+from node.config import Config, load_config, load_hosted_config
 from node.credentials.identity import (
     draw_record_key,
     is_hosted,
@@ -24,10 +24,10 @@ from node.system.files import write_whole
 
 
 @click.command()
-@ConfigOption
-@explained
+@config_option
+@handle_errors
 def key(config_path: Path) -> None:
-    """Show this node's public keys, also those by which witnesses know it."""
+    """Show this node's public keys, including the log key that witnesses need."""
     config = load_config(config_path)
     identity = load_identity(config.path(config.node.keys))
     for name, value in key_fingerprints(identity).items():
@@ -42,55 +42,63 @@ def key(config_path: Path) -> None:
 def record_key() -> None:
     """Rotate the key with which this node signs its department's records.
 
-    Run `record-key new` and `concordat consortium add-key`. Stop the node, run `record-key use`,
-    start it, and revoke the old key with `concordat consortium revoke-key`. Until then both count.
+    Run `record-key new` and `concordat consortium add-key`. Stop the node, run `record-key use` and
+    start it again. Then revoke the old key with `concordat consortium revoke-key`. Until then, both
+    keys are valid.
     """
 
 
 @record_key.command("new")
-@ConfigOption
+@config_option
 @click.option(
     "--holder",
     default="the node",
     show_default=True,
-    help="The office that has it, no person's name.",
+    help="The office that holds the key. Do not use a person's name.",
 )
-@click.option("--recover", is_flag=True, help="Sign it with the recovery key, which it asks for.")
-@click.option("--guest", help="Draw it for this department, which the node hosts.")
-@explained
-def record_key_new(config_path: Path, holder: str, recover: bool, guest: str | None) -> None:
-    """Draw the next key, and write record-key.json for `concordat consortium add-key`.
+@click.option("--recover", is_flag=True, help="Prompt for the recovery key, and sign with it.")
+@click.option("--hosted-department", help="Generate the key for this hosted department.")
+@handle_errors
+def record_key_new(
+    config_path: Path, holder: str, recover: bool, hosted_department: str | None
+) -> None:
+    """Generate the next key, and write record-key.json for `concordat consortium add-key`.
 
-    If the department's keys are lost or stolen, add --recover. Another member then hands the file
-    in with `concordat consortium recover-key`. The new key replaces all others of the department.
+    If the department's keys are lost or stolen, add --recover. Another member then submits the file
+    with `concordat consortium recover-key`, and the new key replaces all of the department's other
+    keys.
 
     \b
     concordat-node record-key new --holder "the registry"
     """
     config = load_config(config_path)
-    signs = config if guest is None else load_guest(config, guest)
-    name = signs.node.department
-    if is_hosted(config) or (guest is not None and recover):
+    key_config = (
+        config if hosted_department is None else load_hosted_config(config, hosted_department)
+    )
+    name = key_config.node.department
+    if is_hosted(config) or (hosted_department is not None and recover):
         raise ConfigInvalid(
-            f"the keys in {signs.base} are those of {name}'s host, which never votes for {name}",
-            remedy="To rotate them, run this in the folder of the host's own node.toml, with "
-            f"--guest {name} and without --recover. If {name}'s own key is lost or stolen, {name} "
-            "runs `concordat-node enrol` with --recover.",
+            f"the keys in {key_config.base} belong to {name}'s host, which never votes for {name}",
+            remedy=(
+                "To rotate them, run this command in the host's own directory, with "
+                f"--hosted-department {name} and without --recover. If {name}'s own key is lost "
+                f"or stolen, {name} must run `concordat-node enrol` with --recover."
+            ),
         )
-    genesis = load_genesis(signs.path(signs.node.genesis))
+    genesis = load_genesis(key_config.path(key_config.node.genesis))
     content = draw_record_key(
-        signs.path(signs.node.keys),
+        key_config.path(key_config.node.keys),
         ledger_id=genesis.ledger_id,
         department=name,
         holder=holder,
         recovery=read_recovery_key().signer if recover else None,
-        host=None if guest is None else config.node.department,
+        host=None if hosted_department is None else config.node.department,
     )
-    write_record_key(signs.path("record-key.json"), content)
+    write_record_key(key_config.path("record-key.json"), content)
 
 
 def write_record_key(path: Path, content: dict[str, str | int]) -> None:
-    """Write a record key for the command that hands it in, and name that command."""
+    """Write a record key file, and print the command that submits it."""
     write_whole(path, (json.dumps(content, indent=2) + "\n").encode())
     command = "recover-key" if "recovery_signature" in content else "add-key"
     click.echo(f"key:         {content['key']}")
@@ -98,26 +106,28 @@ def write_record_key(path: Path, content: dict[str, str | int]) -> None:
 
 
 @record_key.command("use")
-@ConfigOption
-@click.option("--guest", help="The next key for this department, which the node hosts.")
-@explained
-def record_key_use(config_path: Path, guest: str | None) -> None:
-    """Let the next start sign with the next key, once it is added; the old one is destroyed.
+@config_option
+@click.option("--hosted-department", help="Switch the key of this hosted department.")
+@handle_errors
+def record_key_use(config_path: Path, hosted_department: str | None) -> None:
+    """Switch to the next key from the next start, and destroy the old one.
 
-    Stop the node first, because the command reads its store. It changes nothing until the ledger in
-    this store names the next key.
+    Stop the node first, because the command reads its store. Nothing changes unless the next key
+    has already been added to the ledger in that store.
     """
     config = load_config(config_path)
-    signs = config if guest is None else load_guest(config, guest)
-    counts = partial(_counts, config, signs.node.department)
-    old, new = use_record_key(signs.path(signs.node.keys), counts=counts)
-    click.echo(f"from the next start on: {new}")
-    if counts(bytes.fromhex(old)):  # unless a recovery has revoked it
+    key_config = (
+        config if hosted_department is None else load_hosted_config(config, hosted_department)
+    )
+    is_valid = partial(_is_valid_record_key, config, key_config.node.department)
+    old, new = use_record_key(key_config.path(key_config.node.keys), counts=is_valid)
+    click.echo(f"active after restart:   {new}")
+    if is_valid(bytes.fromhex(old)):  # a recovery may have revoked it already
         click.echo(f"then revoke:            {old}")
 
 
-def _counts(config: Config, department: str, key: bytes) -> bool:
-    """Return True if the ledger in this node's store accepts a department's records by this key."""
+def _is_valid_record_key(config: Config, department: str, key: bytes) -> bool:
+    """Return whether `key` is a valid record key of `department` in this node's store."""
     from contracts.consortium import department_of_key
     from node.storage.leveldb import LevelStore, StateView
 
@@ -127,7 +137,9 @@ def _counts(config: Config, department: str, key: bytes) -> bool:
     try:
         store = LevelStore(data)
     except StoreInUse as error:
-        raise StoreInUse(str(error), remedy="Stop the node first, and start it after.") from None
+        raise StoreInUse(
+            str(error), remedy="Stop the node first, and restart it afterwards."
+        ) from None
     try:
         if not store.batch_number:
             return False

@@ -9,34 +9,34 @@ from typing import Any, NoReturn
 
 import click
 
-from contracts.refusals import visible
+from contracts.refusals import escape_control_characters
 from ledger.errors import LedgerError
 from node.replica.errors import NodeError
 from node.system.files import unavailable
 
-INSTALLED = Path("/var/lib/concordat/node.toml")
-"""The configuration of the node that this machine runs as a service."""
+INSTALLED_CONFIG = Path("/var/lib/concordat/node.toml")
+"""The configuration of the node that runs as a system service."""
 
 
-def _config_here() -> Path:
-    """Return the configuration in this folder, or else that of the machine's node."""
-    here = Path("node.toml")
-    is_here = os.path.exists(here)  # False also in a folder that this user may not enter
-    return INSTALLED if INSTALLED.parent.is_dir() and not is_here else here
+def _default_config_path() -> Path:
+    """Return `node.toml` in the working directory, falling back to the installed one."""
+    local = Path("node.toml")
+    exists = os.path.exists(local)  # also False if the directory is not accessible
+    return INSTALLED_CONFIG if INSTALLED_CONFIG.parent.is_dir() and not exists else local
 
 
-ConfigOption = click.option(
+config_option = click.option(
     "--config",
     "config_path",
     type=click.Path(path_type=Path, dir_okay=False),
-    default=_config_here,
-    show_default=f"node.toml in this folder, or else {INSTALLED}",
+    default=_default_config_path,
+    show_default=f"node.toml in the working directory, otherwise {INSTALLED_CONFIG}",
     help="The node's configuration file.",
 )
 
 
-def explained(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a command: on an error, print a line for a person and exit with code 1."""
+def handle_errors(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Decorate a command so that it prints expected errors with their remedy and exits with 1."""
 
     @wraps(command)
     def run(*arguments: Any, **options: Any) -> Any:
@@ -47,8 +47,8 @@ def explained(command: Callable[..., Any]) -> Callable[..., Any]:
         except BrokenPipeError:
             raise
         except OSError as error:
-            known = unavailable(error)
-            _fail(known, known.remedy)
+            node_error = unavailable(error)
+            _fail(node_error, node_error.remedy)
 
     return run
 
@@ -61,4 +61,4 @@ def _fail(error: Exception, remedy: str) -> NoReturn:
 def print_error(error: Exception, remedy: str) -> None:
     """Print an error and its remedy to standard error."""
     text = f"error: {error}\n  what to do: {remedy}"
-    click.echo(visible(text, kept="\n\t"), err=True)
+    click.echo(escape_control_characters(text, preserve="\n\t"), err=True)

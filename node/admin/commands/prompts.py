@@ -10,18 +10,18 @@ from node.admin.recovery_key import RecoveryKey
 
 
 def read_recovery_key() -> RecoveryKey:
-    """Ask for the recovery key, or read it from standard input. Raises ConfigInvalid."""
+    """Prompt for the recovery key, or read it from standard input. Raises ConfigInvalid."""
     if sys.stdin.isatty():
-        return RecoveryKey.read(click.prompt("recovery key", err=True))
-    return RecoveryKey.read(sys.stdin.read())
+        return RecoveryKey.parse(click.prompt("recovery key", err=True))
+    return RecoveryKey.parse(sys.stdin.read())
 
 
 def print_recovery_key(recovery: RecoveryKey, *, is_first: bool) -> None:
-    click.echo(f"recovery key: {recovery.for_paper()}")
-    click.echo("             Put it on paper and into a safe: it is shown only now")
+    click.echo(f"recovery key: {recovery.format_for_paper()}")
+    click.echo("             Write it down and keep it in a safe: it is shown only once")
     if not is_first:
-        click.echo("             If the department has an earlier one, this replaces it. That one")
-        click.echo("             still opens older backups")
+        click.echo("             It replaces any earlier recovery key of the department, which is")
+        click.echo("             still needed to decrypt older backups")
 
 
 def print_admission_steps(proposal: str, path: Path) -> None:
@@ -29,7 +29,7 @@ def print_admission_steps(proposal: str, path: Path) -> None:
     click.echo(f"             concordat consortium propose {proposal} --reason …")
     if proposal.startswith("replace-node") and "--votes" not in proposal:
         click.echo("             Add --votes if `concordat consortium status` shows that the old")
-        click.echo("             node votes")
+        click.echo("             node is a voter")
 
 
 def print_revocation_steps(enrolment: EnrolmentFile) -> None:

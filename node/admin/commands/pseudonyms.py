@@ -5,29 +5,29 @@ from pathlib import Path
 
 import click
 
-from node.admin.commands.options import ConfigOption, explained
+from node.admin.commands.options import config_option, handle_errors
 from node.config import load_config
 from node.credentials.identity import load_identity
 
 
 @click.command()
 @click.argument("pseudonym")
-@ConfigOption
-@explained
+@config_option
+@handle_errors
 def person(pseudonym: str, config_path: Path) -> None:
-    """Say who decided something under a PSEUDONYM, as person-1f0c62b79a3d.
+    """Show the user behind a PSEUDONYM, such as person-1f0c62b79a3d.
 
-    `concordat grant history` shows the pseudonyms of people who signed in to the pages in the
-    browser. Only the department can say who they are.
+    `concordat grant history` identifies console users by pseudonym. Only their own department can
+    resolve it.
     """
     from node.console.pseudonyms import Pseudonyms
 
     config = load_config(config_path)
-    people = Pseudonyms(
+    pseudonyms = Pseudonyms(
         config.path(config.node.spool), load_identity(config.path(config.node.keys))
     )
-    name = people.name(pseudonym)
+    name = pseudonyms.name(pseudonym)
     if name == pseudonym:
-        click.echo(f"error: nobody signed in here as {pseudonym}", err=True)
+        click.echo(f"error: no user of this node has the pseudonym {pseudonym}", err=True)
         sys.exit(1)
     click.echo(name)

@@ -11,45 +11,44 @@ from typing import Any
 
 import click
 
-from node.admin.commands.options import ConfigOption, explained
+from node.admin.commands.options import config_option, handle_errors
 from node.config import Config, load_config
 from node.system import logs
 
 
 @click.command()
-@ConfigOption
+@config_option
 @click.option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"]),
     default="info",
     show_default=True,
-    help="The least severe lines that are logged.",
+    help="Minimum severity to log.",
 )
-@explained
+@handle_errors
 def run(config_path: Path, log_level: Any) -> None:
-    """Run the node until SIGTERM or SIGINT; SIGHUP reloads.
+    """Run the node until SIGTERM or SIGINT. SIGHUP reloads the configuration.
 
-    On SIGHUP the node reads again: `[http]` (but not `listen`, nor whether there is TLS), the
-    addresses in `[peers]`, `[sources]`, tokens, certificate and key. The log names settings that
-    count from the next start. If one of them cannot be used, all stay as they were, and the alarm
-    `not-reloaded` says why.
+    A reload covers `[http]` (except `listen` and switching TLS on or off), `[peers]`, `[sources]`,
+    the tokens, and the TLS certificate and key. Changed settings that need a restart are logged. If
+    any file is invalid, nothing is reloaded and the `reload-failed` alarm gives the reason.
 
     \b
     concordat-node run --config /var/lib/concordat/node.toml --log-level info
     """
-    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node listens for it
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node installs its handler
     import uvloop
 
-    gc.disable()  # nothing of what a start loads is garbage
+    gc.disable()  # imports create no garbage worth collecting
     from node.server.main import serve
 
     gc.enable()
     logs.configure(level=log_level)
     config = load_config(config_path)
-    uvloop.run(serve(config, ready=_announce(config)))
+    uvloop.run(serve(config, ready=_ready_callback(config)))
 
 
-def _announce(config: Config) -> Callable[[Any], None]:
+def _ready_callback(config: Config) -> Callable[[Any], None]:
     def ready(_: Any) -> None:
         scheme = "https" if config.http.tls_certificate else "http"
         click.echo(f"ready {scheme}://{config.http.listen}")
@@ -60,53 +59,58 @@ def _announce(config: Config) -> Callable[[Any], None]:
 
 @click.command()
 @click.argument("state", type=click.Choice(["on", "off"]))
-@ConfigOption
-@click.option("--timeout", default=60, show_default=True, help="Longest wait, seconds.")
-@explained
+@config_option
+@click.option("--timeout", default=60, show_default=True, help="Maximum wait, in seconds.")
+@handle_errors
 def maintenance(state: str, config_path: Path, timeout: int) -> None:
-    """Hand this node's work to others before it stops, or take part fully again.
+    """Drain this node before stopping it, or return it to service.
 
-    `on`: GET /readyz answers 503, so that a load balancer sends no more apps. The node hands over
-    leadership. The command ends once no exchange is under way: then stop the node. A new start ends
-    maintenance. Exit 1 if the node still has work after the timeout.
+    With `on`, the node transfers leadership, and GET /readyz returns 503 so that a load balancer
+    stops routing to it. The command returns once no exchange is in progress; then stop the node. It
+    exits with 1 if the timeout expires first. A restart ends maintenance mode.
 
     \b
     concordat-node maintenance on
     """
-    from node.server.drain import WorkLeft, begin, end
+    from node.server.drain import DrainStatus, enter_maintenance, leave_maintenance
 
     config = load_config(config_path)
     if state == "off":
-        asyncio.run(end(config))
-        click.echo("this node serves apps again, and may lead")
+        asyncio.run(leave_maintenance(config))
+        click.echo("maintenance is off: this node serves applications again, and may become leader")
         return
 
-    left = ""
+    remaining = ""
 
-    def told(work: WorkLeft) -> None:
-        nonlocal left
-        left = f"{work.exchanges} exchanges are under way" + ", and it leads" * work.leads
-        click.echo(f"waiting: {left}")
+    def print_progress(status: DrainStatus) -> None:
+        nonlocal remaining
+        remaining = (
+            f"{status.exchanges} exchanges are in progress"
+            + ", and it is the leader" * status.is_leader
+        )
+        click.echo(f"waiting: {remaining}")
 
-    if not asyncio.run(begin(config, timeout_s=timeout, told=told)):
-        text = f"this node still has work: {left}. Wait, or end this with `maintenance off`"
-        click.echo(text, err=True)
+    if not asyncio.run(enter_maintenance(config, timeout_s=timeout, on_progress=print_progress)):
+        message = (
+            f"this node is not drained yet: {remaining}. Wait, or cancel with `maintenance off`"
+        )
+        click.echo(message, err=True)
         sys.exit(1)
-    click.echo("this node has no more work: stop it now, or end this with `maintenance off`")
+    click.echo("this node is drained: stop it now, or cancel with `maintenance off`")
 
 
 @click.command()
-@click.argument("folder", type=click.Path(path_type=Path, file_okay=False), required=False)
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False), required=False)
 @click.option(
-    "--http-listen", default="127.0.0.1:8400", show_default=True, help="Where apps reach it."
+    "--http-listen", default="127.0.0.1:8400", show_default=True, help="host:port of the HTTP API."
 )
-@explained
-def dev(folder: Path | None, http_listen: str) -> None:
-    """Run a consortium of three departments with sample data, for developers of apps.
+@handle_errors
+def dev(directory: Path | None, http_listen: str) -> None:
+    """Run a development consortium of three departments with sample data.
 
-    All three run in one process, each at an address of its own. The command prints a line for each
-    thing to try. The tokens are the same after each start, and anybody can guess them: keep the
-    addresses on this machine. SIGHUP reloads all three, as it does with `run`.
+    All three run in one process, each on its own port. The command prints example commands to try.
+    The tokens are fixed and easy to guess, so do not expose the ports beyond this machine. SIGHUP
+    reloads all three, as with `run`.
     """
     import uvloop  # asyncio's loop leaves Nagle's algorithm on: an exchange would wait 40 ms
 
@@ -114,4 +118,4 @@ def dev(folder: Path | None, http_listen: str) -> None:
 
     logs.configure(level="warning")
     with contextlib.suppress(asyncio.CancelledError):  # SIGTERM, SIGINT
-        uvloop.run(run_dev(folder, http_listen=http_listen))
+        uvloop.run(run_dev(directory, http_listen=http_listen))

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from node.admin.commands.options import ConfigOption, explained
+from node.admin.commands.options import config_option, handle_errors
 from node.config import load_config
 from node.credentials.tokens import Tokens
 from node.errors import ConfigInvalid
@@ -18,31 +18,33 @@ DAY_MS = 86_400_000
 
 @click.group()
 def token() -> None:
-    """Bearer tokens of this node's apps, stewards, auditors and operators."""
+    """Manage the bearer tokens of this node's applications and users."""
 
 
 @token.command("add")
-@ConfigOption
+@config_option
 @click.argument("name")
 @click.option(
     "--role",
     type=click.Choice(ROLES),
     required=True,
-    help="The role of the token: it decides which requests are allowed.",
+    help="The token's role, which determines the requests that it may make.",
 )
 @click.option(
     "--days",
     type=click.IntRange(1, 3650),
     default=90,
     show_default=True,
-    help="How long it is valid.",
+    help="Validity period, in days.",
 )
-@click.option("--dataset", "datasets", multiple=True, help="publisher/name; limits exchanges.")
-@explained
+@click.option(
+    "--dataset", "datasets", multiple=True, help="Restrict exchanges to this publisher/name."
+)
+@handle_errors
 def token_add(
     config_path: Path, name: str, role: Any, days: int, datasets: tuple[str, ...]
 ) -> None:
-    """Make a token NAME and show it once.
+    """Create a token named NAME and print it. It cannot be shown again.
 
     \b
     concordat-node token add housing-app --role app --days 30 \\
@@ -55,11 +57,11 @@ def token_add(
 
 
 @token.command("list")
-@ConfigOption
-@click.option("--json", "as_json", is_flag=True, help="One JSON value a line instead.")
-@explained
+@config_option
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
+@handle_errors
 def token_list(config_path: Path, as_json: bool) -> None:
-    """List tokens; their secrets are not known here."""
+    """List the tokens. Their secrets are not stored and cannot be shown."""
     config = load_config(config_path)
     for entry in Tokens(config.path(config.node.tokens)).all():
         expires = time.strftime("%Y-%m-%d %H:%M", time.gmtime(entry.expires_at_ms / 1000))
@@ -77,13 +79,14 @@ def token_list(config_path: Path, as_json: bool) -> None:
 
 
 @token.command("revoke")
-@ConfigOption
+@config_option
 @click.argument("name")
-@explained
+@handle_errors
 def token_revoke(config_path: Path, name: str) -> None:
-    """Remove the token NAME; a running node refuses it at once."""
+    """Revoke the token NAME. A running node rejects it immediately."""
     config = load_config(config_path)
     if not Tokens(config.path(config.node.tokens)).revoke(name):
         raise ConfigInvalid(
-            f"there is no token named {name}", remedy="`concordat-node token list` has all names."
+            f"there is no token named {name}",
+            remedy="List the tokens with `concordat-node token list`.",
         )

@@ -1,4 +1,4 @@
-// Makes the answer to a form of somebody who is not signed in an ordinary entry of the browser's
-// history. Without this, the browser would ask on the way back whether to send the form again.
+// Turns the response to an anonymous user's form into an ordinary history entry. Otherwise, going
+// back would prompt the user to resubmit the form.
 
 history.replaceState(history.state, "", location.href);

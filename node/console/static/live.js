@@ -1,30 +1,30 @@
-// Keeps the part of a page with the id `live` up to date: every `data-every-s` seconds.
+// Refreshes the element `#live` every `data-every-s` seconds.
 //
-// The part stays as it is while the page is hidden, while somebody uses it, and while the box with
-// the id `still` is ticked.
+// Refreshing pauses while the page is hidden, while the element has focus, and while the checkbox
+// `#still` is ticked.
 
-const part = document.getElementById("live");
-const everyMs = 1000 * Number(part.dataset.everyS ?? 0);
+const region = document.getElementById("live");
+const intervalMs = 1000 * Number(region.dataset.everyS ?? 0);
 
-const still = () => document.getElementById("still");
+const pauseCheckbox = () => document.getElementById("still");
 
-/** Tells whether somebody reads or uses the part, so that it must not change now. */
-function isUsed() {
+/** Returns whether the region must not be replaced now. */
+function isPaused() {
   const active = document.activeElement;
-  return document.hidden || still()?.checked || (active !== still() && part.contains(active));
+  return document.hidden || pauseCheckbox()?.checked || (active !== pauseCheckbox() && region.contains(active));
 }
 
 async function refresh() {
-  if (isUsed()) return;
-  const answer = await fetch(location.href).catch(() => null);
-  if (!answer?.ok || isUsed()) return;
-  const page = new DOMParser().parseFromString(await answer.text(), "text/html");
+  if (isPaused()) return;
+  const response = await fetch(location.href).catch(() => null);
+  if (!response?.ok || isPaused()) return;
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
   const fresh = page.getElementById("live");
   if (!fresh) return;
-  const hadFocus = document.activeElement === still();
-  part.replaceChildren(...fresh.childNodes);
-  if (hadFocus) still()?.focus();
-  for (const each of document.getAnimations()) each.startTime = 0; // dots go on where they were
+  const hadFocus = document.activeElement === pauseCheckbox();
+  region.replaceChildren(...fresh.childNodes);
+  if (hadFocus) pauseCheckbox()?.focus();
+  for (const animation of document.getAnimations()) animation.startTime = 0; // keeps the dots from jumping
 }
 
-if (everyMs) setInterval(refresh, everyMs);
+if (intervalMs) setInterval(refresh, intervalMs);

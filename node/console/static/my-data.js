@@ -1,49 +1,49 @@
-// Checks that a person's list is complete, and that the page shows what was checked.
+// Verifies that a data subject's access log is complete, and that the page displays the verified log.
 
 import { ring } from "./ring.js";
 
 const status = document.getElementById("check");
 const print = document.getElementById("print");
 
-function say(state) {
-  for (const each of status.children) each.hidden = each.dataset.state !== state;
+function showState(state) {
+  for (const item of status.children) item.hidden = item.dataset.state !== state;
 }
 
-async function text(address) {
-  const answer = await fetch(address);
-  if (!answer.ok) throw new Error(`${address}: ${answer.status}`);
-  return answer.text();
+async function fetchText(url) {
+  const response = await fetch(url);
+  if (!response.ok) throw new Error(`${url}: ${response.status}`);
+  return response.text();
 }
 
-/** Tells whether the page names the same receipts as the list. */
-function isShown(list) {
+/** Returns whether the page lists the same receipts as the access log. */
+function matchesPage(accessLog) {
   const marked = document.querySelectorAll("[data-receipts]");
-  const here = Array.from(marked, (each) => each.dataset.receipts.trim().split(/\s+/)).flat();
-  const there = JSON.parse(list).uses.flatMap(({ receipts }) => receipts);
-  const wanted = there.map((each) => each.record_id.slice(0, 16));
-  return here.sort().join() === wanted.sort().join();
+  const displayed = Array.from(marked, (item) => item.dataset.receipts.trim().split(/\s+/)).flat();
+  const logged = JSON.parse(accessLog).entries.flatMap(({ receipts }) => receipts);
+  const expected = logged.map((item) => item.record_id.slice(0, 16));
+  return displayed.sort().join() === expected.sort().join();
 }
 
 async function check() {
-  say("checking");
+  showState("checking");
   const { Refused } = await import("./verify.js");
   try {
     const { verifyUses } = await import("./uses.js");
     const files = [status.dataset.list, "/verify/genesis.json", "/verify/voters.json"];
-    const [list, ...trusted] = await Promise.all(files.map(text));
-    const shown = await verifyUses(list, ...trusted);
-    if (!isShown(list)) return say("differs");
-    document.getElementById("complete").hidden = !shown.is_complete;
+    const [accessLog, ...trusted] = await Promise.all(files.map(fetchText));
+    const result = await verifyUses(accessLog, ...trusted);
+    if (!matchesPage(accessLog)) return showState("invalid");
+    document.getElementById("complete").hidden = !result.is_complete;
     const unopened = document.getElementById("unopened");
-    unopened.hidden = !shown.unopened;
-    unopened.textContent = unopened.textContent.replace("{unopened}", shown.unopened);
-    const isCounted = shown.offices.every((each) => each.confirmed.length);
+    unopened.hidden = !result.unopened;
+    unopened.textContent = unopened.textContent.replace("{unopened}", result.unopened);
+    const isCounted = result.offices.every((item) => item.confirmed.length);
     document.getElementById("counted")?.toggleAttribute("hidden", !isCounted);
     document.getElementById("uncounted")?.toggleAttribute("hidden", isCounted);
-    document.getElementById("seal").replaceChildren(ring(shown.voters));
-    return say(shown.is_whole ? "holds" : "partly");
+    document.getElementById("seal").replaceChildren(ring(result.voters));
+    return showState(result.is_whole ? "valid" : "partial");
   } catch (error) {
-    return say(error instanceof Refused ? "differs" : "unchecked");
+    return showState(error instanceof Refused ? "invalid" : "unchecked");
   }
 }
 
@@ -52,7 +52,7 @@ if (globalThis.isSecureContext) check();
 print.hidden = false;
 print.addEventListener("click", () => globalThis.print());
 addEventListener("beforeprint", () => {
-  for (const each of document.querySelectorAll("details")) each.open = true;
+  for (const item of document.querySelectorAll("details")) item.open = true;
 });
-// A browser may keep the page for the way back. Somebody else may have signed in since.
+// Reload a page from the back/forward cache, because another user may have signed in since.
 addEventListener("pageshow", (event) => event.persisted && location.reload());

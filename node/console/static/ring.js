@@ -1,24 +1,24 @@
-// Draws the seal as `node/console/quorum_svg.py` does, for proofs that the browser has checked itself.
+// Draws the seal like `node/console/quorum_svg.py`, for proofs that the browser has verified.
 
 const NAMESPACE = "http://www.w3.org/2000/svg";
 
-function shape(name, attributes) {
-  const made = document.createElementNS(NAMESPACE, name);
-  for (const [key, value] of Object.entries(attributes)) made.setAttribute(key, value);
-  return made;
+function createShape(name, attributes) {
+  const element = document.createElementNS(NAMESPACE, name);
+  for (const [key, value] of Object.entries(attributes)) element.setAttribute(key, value);
+  return element;
 }
 
-/** Returns a ring with an arc for each voter. Thick arcs have signed. The centre is full. */
+/** Returns a ring with a filled centre and one arc per voter. Signers have thick arcs. */
 export function ring(voters) {
-  const svg = shape("svg", { viewBox: "0 0 24 24", "aria-hidden": "true" });
-  const each = 360 / voters.length;
-  const gap = Math.min(16, each / 2);
-  const circle = { cx: 12, cy: 12, r: 9.2, pathLength: 360, "stroke-dasharray": `${each - gap} 360` };
-  voters.forEach(({ signed }, at) => {
-    const start = each * (at - 0.5) + gap / 2 - 90;
-    const kind = signed ? "signed" : "unsigned";
-    svg.append(shape("circle", { ...circle, class: kind, transform: `rotate(${start} 12 12)` }));
+  const svg = createShape("svg", { viewBox: "0 0 24 24", "aria-hidden": "true" });
+  const arcDegrees = 360 / voters.length;
+  const gap = Math.min(16, arcDegrees / 2);
+  const circle = { cx: 12, cy: 12, r: 9.2, pathLength: 360, "stroke-dasharray": `${arcDegrees - gap} 360` };
+  voters.forEach(({ signed }, index) => {
+    const start = arcDegrees * (index - 0.5) + gap / 2 - 90;
+    const cssClass = signed ? "signed" : "unsigned";
+    svg.append(createShape("circle", { ...circle, class: cssClass, transform: `rotate(${start} 12 12)` }));
   });
-  svg.append(shape("circle", { class: "checked", cx: 12, cy: 12, r: 3.1 }));
+  svg.append(createShape("circle", { class: "checked", cx: 12, cy: 12, r: 3.1 }));
   return svg;
 }

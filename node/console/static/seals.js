@@ -1,63 +1,63 @@
-// Checks the proofs beside the facts of a page, and fills the centre of each seal that holds.
+// Verifies the proof behind each seal on a page, and fills the seal's centre if the proof is valid.
 //
-// A seal names the address of its proof, and what the page shows of it. It is checked once it is in
-// view, one after the other. A checked proof counts for ten minutes.
+// A seal carries its proof's URL and the values that the page displays. Seals are verified one at a
+// time as they scroll into view. A valid result is cached for ten minutes.
 
-const KEPT_MS = 600_000;
+const CACHE_MS = 600_000;
 
 const popover = document.getElementById("certificate");
 const part = (name) => popover.querySelector(`[data-part="${name}"]`);
 const certificates = new WeakMap();
-const newest = [...(popover?.childNodes ?? [])]; // who signed the newest block, as the node says
-let opened = null;
-let tools = null;
-let last = Promise.resolve();
+const defaultContent = [...(popover?.childNodes ?? [])]; // server-rendered signers of the latest block
+let openSeal = null;
+let verifier = null;
+let queue = Promise.resolve();
 
-/** Loads what a page without seals does not need. */
-async function load() {
-  const trusted = ["genesis", "voters"].map((name) => text(`/verify/${name}.json`));
+/** Lazily loads the verifier and the trust anchors, which pages without seals do not need. */
+async function loadVerifier() {
+  const trusted = ["genesis", "voters"].map((name) => fetchText(`/verify/${name}.json`));
   const [{ ring }, { Refused, verify }] = [await import("./ring.js"), await import("./verify.js")];
   return { ring, Refused, verify, trusted: await Promise.all(trusted) };
 }
 
-async function text(address) {
-  const answer = await fetch(address);
-  if (!answer.ok) throw new Error(`${address}: ${answer.status}`);
-  return answer.text();
+async function fetchText(url) {
+  const response = await fetch(url);
+  if (!response.ok) throw new Error(`${url}: ${response.status}`);
+  return response.text();
 }
 
-/** Tells whether the proven facts have all that the page shows, by names as `request.fields`. */
-function fits(facts, shown) {
-  const value = (name) => name.split(".").reduce((within, each) => within?.[each], facts);
-  return Object.entries(shown).every(
-    ([name, wanted]) => JSON.stringify(value(name)) === JSON.stringify(wanted),
+/** Returns whether the proven facts match the displayed values, keyed like `request.fields`. */
+function matches(facts, claims) {
+  const value = (name) => name.split(".").reduce((object, key) => object?.[key], facts);
+  return Object.entries(claims).every(
+    ([name, expected]) => JSON.stringify(value(name)) === JSON.stringify(expected),
   );
 }
 
-/** Returns what a proof says of the voters, and whether it shows what the page shows. */
-async function proven({ proof, shown }) {
-  const key = `${proof} ${shown}`;
-  const kept = JSON.parse(sessionStorage.getItem(key));
-  if (kept && Date.now() - kept.at < KEPT_MS) return kept;
-  const { verify, trusted } = await tools;
-  const { facts, voters, height, time_ms: time } = await verify(await text(proof), ...trusted);
-  const holds = fits(facts, JSON.parse(shown));
-  const checked = { at: Date.now(), holds, voters, height, time };
-  if (checked.holds) sessionStorage.setItem(key, JSON.stringify(checked));
+/** Verifies a proof, and returns its signers and whether it matches the displayed values. */
+async function verifyProof({ proof, claims }) {
+  const key = `${proof} ${claims}`;
+  const cached = JSON.parse(sessionStorage.getItem(key));
+  if (cached && Date.now() - cached.at < CACHE_MS) return cached;
+  const { verify, trusted } = await verifier;
+  const { facts, voters, height, time_ms: time } = await verify(await fetchText(proof), ...trusted);
+  const isValid = matches(facts, JSON.parse(claims));
+  const checked = { at: Date.now(), isValid, voters, height, time };
+  if (checked.isValid) sessionStorage.setItem(key, JSON.stringify(checked));
   return checked;
 }
 
 async function check(seal) {
-  tools ??= load();
+  verifier ??= loadVerifier();
   try {
-    const checked = await proven(seal.dataset);
-    seal.dataset.state = checked.holds ? "holds" : "differs";
-    if (!checked.holds) return;
-    seal.replaceChildren((await tools).ring(checked.voters));
+    const checked = await verifyProof(seal.dataset);
+    seal.dataset.state = checked.isValid ? "valid" : "invalid";
+    if (!checked.isValid) return;
+    seal.replaceChildren((await verifier).ring(checked.voters));
     certificates.set(seal, checked);
   } catch (error) {
-    const { Refused } = await tools.catch(() => ({}));
-    seal.dataset.state = Refused && error instanceof Refused ? "differs" : "unchecked";
+    const { Refused } = await verifier.catch(() => ({}));
+    seal.dataset.state = Refused && error instanceof Refused ? "invalid" : "unchecked";
   }
 }
 
@@ -65,31 +65,31 @@ const inView = new IntersectionObserver((entries) => {
   for (const { isIntersecting, target } of entries) {
     if (!isIntersecting) continue;
     inView.unobserve(target);
-    last = last.then(() => check(target)).then(() => opened === target && tell(target));
+    queue = queue.then(() => check(target)).then(() => openSeal === target && showPopover(target));
   }
 });
 
-/** Shows in the opened seal what this browser has found out about the fact beside it. */
-function tell(seal) {
-  opened = seal;
-  popover.replaceChildren(...newest.map((node) => node.cloneNode(true)));
+/** Fills the popover with the verification result of a seal. */
+function showPopover(seal) {
+  openSeal = seal;
+  popover.replaceChildren(...defaultContent.map((node) => node.cloneNode(true)));
   if (!seal.dataset.proof) return;
   const state = seal.dataset.state ?? "unchecked";
-  for (const each of ["holds", "differs", "unchecked"]) part(each).hidden = each !== state;
-  part("take").href = seal.dataset.proof;
-  part("take").hidden = false;
+  for (const name of ["valid", "invalid", "unchecked"]) part(name).hidden = name !== state;
+  part("download").href = seal.dataset.proof;
+  part("download").hidden = false;
   const certificate = certificates.get(seal);
-  if (certificate) name(certificate, seal.firstElementChild.cloneNode(true));
+  if (certificate) showSigners(certificate, seal.firstElementChild.cloneNode(true));
 }
 
 /** Shows who signed a certificate, and when. */
-function name({ voters, height, time }, drawn) {
+function showSigners({ voters, height, time }, ringSvg) {
   const language = document.documentElement.lang;
   const signed = voters.filter((voter) => voter.signed).map((voter) => voter.department);
-  const said = { signed: signed.length, all: voters.length, block: height.toLocaleString(language) };
+  const values = { signed: signed.length, all: voters.length, block: height.toLocaleString(language) };
   const title = popover.querySelector("h2");
-  title.textContent = title.dataset.says.replace(/\{(\w+)\}/g, (_, each) => said[each]);
-  part("ring").replaceChildren(drawn);
+  title.textContent = title.dataset.message.replace(/\{(\w+)\}/g, (_, key) => values[key]);
+  part("ring").replaceChildren(ringSvg);
   const minutes = Math.round((time - Date.now()) / 60_000);
   part("when").textContent = new Intl.RelativeTimeFormat(language, { numeric: "auto" }).format(minutes, "minute");
   for (const entry of popover.querySelectorAll("[data-department]")) {
@@ -99,10 +99,10 @@ function name({ voters, height, time }, drawn) {
   }
 }
 
-/** Checks the seals of a page, or of a part of it that is new. */
-export function watch(within) {
-  for (const seal of within.querySelectorAll("button.seal")) {
-    seal.addEventListener("click", () => tell(seal));
+/** Starts observing the seals within a document or element. */
+export function watch(root) {
+  for (const seal of root.querySelectorAll("button.seal")) {
+    seal.addEventListener("click", () => showPopover(seal));
     if (seal.dataset.proof) inView.observe(seal);
   }
 }

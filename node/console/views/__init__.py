@@ -1,4 +1,4 @@
-"""The list of all pages, in the order of the navigation."""
+"""The console's views. `PAGES` lists all routes, in navigation order."""
 
 from node.console import login
 from node.console.page_context import WebPage

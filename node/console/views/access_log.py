@@ -1,55 +1,65 @@
-"""The page of readers: who read this department's data in a period, how much, and why."""
+"""The access log page: who read this department's data in a period, how often and why."""
 
 from contracts.calendars import DAY_MS
-from contracts.catalogue import dataset
-from contracts.grants import grant
+from contracts.catalogue import get_dataset
+from contracts.grants import get_grant
 from node.console.i18n import N_
 from node.console.page_context import PageContext, PageResponse, WebPage
-from node.http.pagination import snapshot_of
+from node.http.pagination import open_snapshot
 
 PERIODS = {1: N_("24 hours"), 7: N_("7 days"), 30: N_("30 days"), 365: N_("12 months")}
-"""Periods to choose from, by their days."""
+"""Labels of the selectable periods, by length in days."""
 
 SHOWN_MAX = 100
-"""Grants on the page; those with most exchanges come first."""
+"""Most grants on the page. Those with the most exchanges come first."""
 
 
-def _readers(visit: PageContext) -> PageResponse:
-    """Show the use of each grant on this department's data, and what stands still."""
-    asked = visit.query.get("days", "")
-    days = int(asked) if asked in map(str, PERIODS) else 7
-    now_ms = visit.service.node.ledger_clock.now_ms()
-    rest_ms = DAY_MS if days > 1 else 0  # longer periods have whole days, and today is the last
-    since_ms = now_ms - days * DAY_MS + rest_ms
-    before_ms = (since_ms - days * DAY_MS, since_ms - rest_ms + 1)
-    own, tallies = visit.service.author.department, visit.service.tallies
-    assert tallies is not None, "a node with pages counts"
-    uses = tallies.uses(since_ms, now_ms + 1, provider=own)
-    changes = tallies.changes(before_ms, (since_ms, now_ms + 1))
-    read = [use for use in uses if use.tally.exchanges]
-    before = {each.line.grant_id: each.before.exchanges for each in changes}
-    titles, asked_for = {}, {}
-    with snapshot_of(visit.service) as view:
-        for use in uses[:SHOWN_MAX]:
-            publisher, _, name = use.line.dataset.partition("/")
-            known = dataset(view, publisher, name) if name else None
-            titles[use.line.dataset] = use.line.dataset if known is None else known.title
-            under = grant(view, bytes.fromhex(use.line.grant_id))
-            if under is not None:
-                asked_for[use.line.grant_id] = under.request
-    return visit.show(
-        "readers.html",
+def _show_access_log(ctx: PageContext) -> PageResponse:
+    """Show the usage of each grant on this department's data, and the grants that are failing."""
+    days_param = ctx.query.get("days", "")
+    days = int(days_param) if days_param in map(str, PERIODS) else 7
+    now_ms = ctx.department.node.ledger_clock.now_ms()
+    shift_ms = DAY_MS if days > 1 else 0  # longer periods are whole days, ending with today
+    since_ms = now_ms - days * DAY_MS + shift_ms
+    previous_period = (since_ms - days * DAY_MS, since_ms - shift_ms + 1)
+    own_department, stats = ctx.department.signer.department, ctx.department.usage_stats
+    assert stats is not None, "a node with a console collects usage statistics"
+    all_usages = stats.uses(since_ms, now_ms + 1, provider=own_department)
+    changes = stats.changes(previous_period, (since_ms, now_ms + 1))
+    usages = [usage for usage in all_usages if usage.tally.exchanges]
+    failing = [usage for usage in all_usages if usage.tally.stands_still and usage.line.consumer]
+    previous_counts = {change.line.grant_id: change.before.exchanges for change in changes}
+    titles, requests = {}, {}
+    with open_snapshot(ctx.department) as view:
+        for usage in all_usages[:SHOWN_MAX]:
+            publisher, _, name = usage.line.dataset.partition("/")
+            published = get_dataset(view, publisher, name) if name else None
+            titles[usage.line.dataset] = (
+                usage.line.dataset if published is None else published.title
+            )
+            grant = get_grant(view, bytes.fromhex(usage.line.grant_id))
+            if grant is not None:
+                requests[usage.line.grant_id] = grant.request
+    return ctx.render(
+        "access_log.html",
         days=days,
         periods=PERIODS,
-        read=read[:SHOWN_MAX],
-        more=max(0, len(read) - SHOWN_MAX),
-        exchanges=sum(use.tally.exchanges for use in read),
-        readers=len({use.line.consumer for use in read}),
-        still=[use for use in uses if use.tally.stands_still and use.line.consumer][:SHOWN_MAX],
-        before=before,
+        usages=usages[:SHOWN_MAX],
+        omitted_count=max(0, len(usages) - SHOWN_MAX),
+        exchanges=sum(usage.tally.exchanges for usage in usages),
+        consumer_count=len({usage.line.consumer for usage in usages}),
+        failing=failing[:SHOWN_MAX],
+        previous_counts=previous_counts,
         titles=titles,
-        asked_for=asked_for,
+        requests=requests,
     )
 
 
-PAGES = (WebPage("/console/readers", _readers, roles=("steward", "auditor"), menu=N_("Readers")),)
+PAGES = (
+    WebPage(
+        "/console/access-log",
+        _show_access_log,
+        roles=("steward", "auditor"),
+        menu_label=N_("Readers"),
+    ),
+)

@@ -1,4 +1,4 @@
-"""The pages of the catalogue: search, one dataset with its readers, and the request for a grant."""
+"""The catalogue pages: dataset search, dataset details, and the grant request form."""
 
 import re
 from datetime import UTC, datetime, timedelta
@@ -7,168 +7,177 @@ from typing import Any
 from anyio.to_thread import run_sync
 from pydantic import ValidationError
 
-from contracts.catalogue import Dataset, dataset, parse_description
-from contracts.grants import ended
-from contracts.limits import ROWS_LEAST
-from contracts.vocabularies import terms_in_force
+from contracts.catalogue import Dataset, get_dataset, parse_description
+from contracts.grants import check_grant_usable
+from contracts.limits import ROWS_MIN
+from contracts.vocabularies import get_current_terms
 from ledger.store_keys import read_document
 from node.console.i18n import N_
 from node.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
-    check_texts,
-    end_typed,
-    fault_of,
-    faulty,
+    invalid_form,
+    parse_end_date,
+    validate_characters,
+    validation_problem,
 )
 from node.errors import LocalizedText
-from node.http.pagination import offered, snapshot_of
+from node.http.pagination import iter_offered_datasets, open_snapshot
 from node.http.problems import Problem
 from node.http.routes.grants import request_grant
 from node.http.schemas.sharing import GrantRequestBody, WriteResult
 from node.http.submit import WriteOptions
-from node.roles import READERS
+from node.roles import READER_ROLES
 
 TEXT_MAX = 300
-"""Letters of a purpose in own words, and of a law."""
+"""Maximum length of the purpose description and the legal reference, in characters."""
 
-SHOWN_MAX = 50
-"""Datasets on one page."""
+PAGE_SIZE = 50
+"""Datasets per page."""
 
 
-def _catalogue(visit: PageContext) -> PageResponse:
-    """List the datasets that fit a search, by publisher and name."""
-    wanted = visit.query.get("q", "").strip()[:100]
-    after = visit.query.get("after", "")[:200]
-    found: list[Dataset] = []
-    with snapshot_of(visit.service) as view:
-        names = wanted.casefold().split()
-        for known in offered(view, after=after):
-            if _fits(known, names):
-                found.append(known)
-            if len(found) > SHOWN_MAX:
+def _show_catalogue(ctx: PageContext) -> PageResponse:
+    """List the datasets that match a search, ordered by publisher and name."""
+    search = ctx.query.get("q", "").strip()[:100]
+    after = ctx.query.get("after", "")[:200]
+    datasets: list[Dataset] = []
+    with open_snapshot(ctx.department) as view:
+        search_terms = search.casefold().split()
+        for dataset in iter_offered_datasets(view, after=after):
+            if _matches(dataset, search_terms):
+                datasets.append(dataset)
+            if len(datasets) > PAGE_SIZE:
                 break
-    following = ""
-    if len(found) > SHOWN_MAX:
-        found.pop()
-        following = f"{found[-1].publisher}/{found[-1].offer.name}"
-    is_first = not wanted and not after
-    return visit.show(
+    next_cursor = ""
+    if len(datasets) > PAGE_SIZE:
+        datasets.pop()
+        next_cursor = f"{datasets[-1].publisher}/{datasets[-1].offer.name}"
+    is_first_page = not search and not after
+    return ctx.render(
         "catalogue.html",
-        found=found,
-        wanted=wanted,
+        datasets=datasets,
+        search=search,
         after=after,
-        following=following,
-        unpublished=_unpublished(visit) if is_first and visit.token.role == "steward" else [],
+        next_cursor=next_cursor,
+        unpublished=_unpublished_datasets(ctx)
+        if is_first_page and ctx.token.role == "steward"
+        else [],
     )
 
 
-def _unpublished(visit: PageContext) -> list[str]:
-    """Return the department's sources whose datasets are not on the ledger."""
-    own, view = visit.service.author.department, visit.service.node.view()
-    return [name for name in visit.service.sources.datasets if dataset(view, own, name) is None]
+def _unpublished_datasets(ctx: PageContext) -> list[str]:
+    """Return the datasets that the department has a source for but has not published."""
+    own_department, view = ctx.department.signer.department, ctx.department.node.view()
+    return [
+        name
+        for name in ctx.department.sources.datasets
+        if get_dataset(view, own_department, name) is None
+    ]
 
 
-def _fits(known: Dataset, names: list[str]) -> bool:
-    """Return True if each word is in the title, the names or the fields of a dataset."""
-    if not names:
+def _matches(dataset: Dataset, search_terms: list[str]) -> bool:
+    """Return whether every search term occurs in a dataset's title, publisher, name or fields."""
+    if not search_terms:
         return True
-    fields = " ".join(name for name, _ in known.fields)
-    text = f"{known.title} {known.publisher} {known.offer.name} {fields}".casefold()
-    return all(name in text for name in names)
+    fields = " ".join(name for name, _ in dataset.fields)
+    text = f"{dataset.title} {dataset.publisher} {dataset.offer.name} {fields}".casefold()
+    return all(name in text for name in search_terms)
 
 
-async def _dataset(visit: PageContext) -> PageResponse:
-    """Show one dataset, or request a grant for it."""
-    refused = None
-    if visit.sent:
+async def _handle_dataset(ctx: PageContext) -> PageResponse:
+    """Show a dataset, or handle a submitted grant request."""
+    problem = None
+    if ctx.submitted:
         try:
-            asked = await _ask(visit)
-        except Problem as problem:
-            refused = problem
+            grant_id = await _submit_request(ctx)
+        except Problem as error:
+            problem = error
         else:
-            return visit.go(f"/console/requests/{asked}")
-    return await run_sync(_shown, visit, refused)
+            return ctx.redirect(f"/console/requests/{grant_id}")
+    return await run_sync(_render_dataset, ctx, problem)
 
 
-async def _ask(visit: PageContext) -> str:
-    """Request a grant. Returns its id. Raises Problem."""
-    if visit.token.role != "steward":
+async def _submit_request(ctx: PageContext) -> str:
+    """Validate the form, request the grant and return its id. Raises Problem."""
+    if ctx.token.role != "steward":
         raise Problem("wrong-role", "", roles=("steward",))
-    typed = visit.typed
-    check_texts(typed.values())
-    faults = {
-        name: visit._(N_("Fill this in."))
+    form = ctx.form
+    validate_characters(form.values())
+    field_errors = {
+        name: ctx._(N_("Fill this in."))
         for name in ("description", "purpose", "basis")
-        if not str(typed.get(name, "")).strip()
+        if not str(form.get(name, "")).strip()
     }
-    faults |= visit.too_long(description=TEXT_MAX, reference=TEXT_MAX)
-    if "field" not in typed:
-        faults["field"] = visit._(N_("Choose at least one field."))
-    rows = str(typed.get("rows", "")).strip() or "0"
-    if not re.fullmatch("[0-9]{1,15}", rows) or 0 < int(rows) < ROWS_LEAST:
-        faults["rows"] = visit._(N_("Enter digits alone, at least %(least)s."), least=ROWS_LEAST)
-    until_ms = end_typed(visit, faults)
-    if faults:
-        raise faulty(faults)
+    field_errors |= ctx.length_errors(description=TEXT_MAX, reference=TEXT_MAX)
+    if "field" not in form:
+        field_errors["field"] = ctx._(N_("Choose at least one field."))
+    rows = str(form.get("rows", "")).strip() or "0"
+    if not re.fullmatch("[0-9]{1,15}", rows) or 0 < int(rows) < ROWS_MIN:
+        field_errors["rows"] = ctx._(N_("Enter digits alone, at least %(least)s."), least=ROWS_MIN)
+    until_ms = parse_end_date(ctx, field_errors)
+    if field_errors:
+        raise invalid_form(field_errors)
     try:
-        wanted = GrantRequestBody.model_validate(
+        body = GrantRequestBody.model_validate(
             {
-                "provider": visit.named["publisher"],
-                "dataset": visit.named["name"],
-                "fields": [str(each) for each in typed.getlist("field")],
-                "purpose": str(typed.get("purpose", "")),
-                "description": str(typed.get("description", "")).strip(),
-                "legal_basis": str(typed.get("basis", "")),
-                "legal_reference": str(typed.get("reference", "")).strip(),
+                "provider": ctx.path_params["publisher"],
+                "dataset": ctx.path_params["name"],
+                "fields": [str(field) for field in form.getlist("field")],
+                "purpose": str(form.get("purpose", "")),
+                "description": str(form.get("description", "")).strip(),
+                "legal_basis": str(form.get("basis", "")),
+                "legal_reference": str(form.get("reference", "")).strip(),
                 "valid_until_ms": until_ms,
-                "limits": {"rows_max": int(rows), "subjects_named": "named" in typed},
+                "limits": {"rows_max": int(rows), "subjects_named": "named" in form},
             }
         )
     except ValidationError as error:
-        raise fault_of(error) from None
-    options = WriteOptions(wait="certified", dry_run=False, key=str(typed.get("once", "")) or None)
-    done = await request_grant(visit.service, visit.token, wanted, options)
-    assert isinstance(done, WriteResult), "it was no trial"
-    return done.record_id
+        raise validation_problem(error) from None
+    options = WriteOptions(
+        wait="certified", dry_run=False, key=str(form.get("idempotency_key", "")) or None
+    )
+    result = await request_grant(ctx.department, ctx.token, body, options)
+    assert isinstance(result, WriteResult), "this is not a dry run"
+    return result.record_id
 
 
-def _shown(visit: PageContext, refused: Problem | None) -> PageResponse:
-    publisher, name = visit.named["publisher"], visit.named["name"]
-    now_ms = visit.service.node.ledger_clock.now_ms()
-    with snapshot_of(visit.service) as view:
-        known = dataset(view, publisher, name)
-        if known is None:
-            place = f"{publisher}/{name}"
-            raise Problem("not-found", LocalizedText("there is no dataset %(name)s", name=place))
-        described = parse_description(read_document(view.reader.get, known.document))
-        readers = [
-            each
-            for each in visit.open_grants.under(view, publisher, name, now_ms=now_ms)
-            if ended(view, each, time_ms=now_ms) is None
+def _render_dataset(ctx: PageContext, problem: Problem | None) -> PageResponse:
+    publisher, name = ctx.path_params["publisher"], ctx.path_params["name"]
+    now_ms = ctx.department.node.ledger_clock.now_ms()
+    with open_snapshot(ctx.department) as view:
+        dataset = get_dataset(view, publisher, name)
+        if dataset is None:
+            dataset_id = f"{publisher}/{name}"
+            raise Problem(
+                "not-found", LocalizedText("there is no dataset %(name)s", name=dataset_id)
+            )
+        description = parse_description(read_document(view.reader.get, dataset.document))
+        grants = [
+            grant
+            for grant in ctx.open_grants.for_dataset(view, publisher, name, now_ms=now_ms)
+            if check_grant_usable(view, grant, time_ms=now_ms) is None
         ]
-        terms = terms_in_force(view)
-    own = visit.service.author.department
-    values: dict[str, Any] = {
-        "known": known,
-        "described": described,
-        "readers": sorted(readers, key=lambda each: (each.consumer, each.grant_id)),
+        terms = get_current_terms(view)
+    own_department = ctx.department.signer.department
+    context: dict[str, Any] = {
+        "dataset": dataset,
+        "description": description,
+        "grants": sorted(grants, key=lambda grant: (grant.consumer, grant.grant_id)),
         "terms": terms,
-        "own": own,
-        "may_ask": visit.token.role == "steward"
-        and own != publisher
-        and known.status != "withdrawn"
-        and known.offer.sharing != "closed",
-        "refused": refused,
-        "once": visit.once(refused),
+        "may_request": ctx.token.role == "steward"
+        and own_department != publisher
+        and dataset.status != "withdrawn"
+        and dataset.offer.sharing != "closed",
+        "problem": problem,
+        "idempotency_key": ctx.idempotency_key(problem),
         "next_year": (datetime.now(UTC) + timedelta(days=364)).date().isoformat(),
         "tomorrow": (datetime.now(UTC) + timedelta(days=1)).date().isoformat(),
     }
-    return visit.show("dataset.html", status=200 if refused is None else 422, **values)
+    return ctx.render("dataset.html", status=200 if problem is None else 422, **context)
 
 
 PAGES = (
-    WebPage("/console/catalogue", _catalogue, roles=READERS, menu=N_("Catalogue")),
-    WebPage("/console/catalogue/{publisher}/{name}", _dataset, roles=READERS),
+    WebPage("/console/catalogue", _show_catalogue, roles=READER_ROLES, menu_label=N_("Catalogue")),
+    WebPage("/console/catalogue/{publisher}/{name}", _handle_dataset, roles=READER_ROLES),
 )

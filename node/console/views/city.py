@@ -1,7 +1,7 @@
-"""The city: who reads from whom, live and on any past day, as a picture and as a table.
+"""The city page: data flows between departments, live or on a past day, as diagram and table.
 
-All counts are tallies (`node.tasks.usage_stats`). The ledger's state only gives their names: titles
-of departments, and each grant's purpose in words.
+All counts come from the usage statistics (`node.tasks.usage_stats`). The ledger state only supplies
+department titles and grant purposes.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -12,61 +12,63 @@ from typing import NamedTuple
 from markupsafe import Markup
 
 from audit.reports.usage_stats import Change, GrantNames, Usage, Use
-from contracts.calendars import DAY_MS, MINUTE_MS, working_days
-from contracts.consortium import member
-from contracts.grants import grant, turn
-from node.console.city_svg import FEW, DrawnLine, State, draw_city
-from node.console.grant_cache import OpenGrants
+from contracts.calendars import DAY_MS, MINUTE_MS, get_working_days
+from contracts.consortium import get_member
+from contracts.grants import get_grant, get_next_action
+from node.console.city_svg import COLUMNS_DEPARTMENTS_MAX, Flow, FlowState, draw_city
+from node.console.grant_cache import GrantCache
 from node.console.i18n import N_
 from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.views.grant_history import title_of
+from node.console.views.grant_history import grant_title
 from node.errors import LocalizedText
-from node.http.pagination import snapshot_of
+from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.storage.leveldb import StateView
 
-MINUTES = 5
-"""Length of the live picture's period."""
+LIVE_MINUTES = 5
+"""Length of the period that the live view covers."""
 
 WEEK_MS = 7 * DAY_MS
 
-NAMED_MAX = 3
-"""Lines that are named in a sentence. The table has all."""
+LISTED_MAX = 3
+"""Most flows listed in a summary. The table has all of them."""
 
 ROWS_MAX = 150
-"""Rows of the table of few departments. That of many has a row for each register."""
+"""Most rows in the per-flow table. With many departments, the table has one row per provider."""
 
-DAYS = {N_("Yesterday"): 1, N_("A week ago"): 7}
-"""Past days that can be chosen at once."""
+DAY_SHORTCUTS = {N_("Yesterday"): 1, N_("A week ago"): 7}
+"""Shortcuts to past days: the number of days ago, by label."""
 
-STATES: dict[State, str] = {
-    "stuck": N_("stands still"),
-    "lost": N_("would stop"),
-    "refused": N_("refused by a rule"),
+STATE_LABELS: dict[FlowState, str] = {
+    "failing": N_("stands still"),
+    "affected": N_("would stop"),
+    "denied": N_("refused by a rule"),
     "new": N_("new this week"),
-    "flows": N_("flows"),
-    "quiet": N_("quiet"),
+    "active": N_("flows"),
+    "idle": N_("quiet"),
 }
-"""States of a line, the most urgent first."""
+"""Labels of the flow states, most urgent first."""
 
-SAID = {
-    "gave": N_("answers given: %(number)s"),
+DIAGRAM_LABELS = {
+    "served": N_("answers given: %(number)s"),
     "read-by": N_("read by %(number)s"),
     "purposes": N_("%(number)s purposes"),
     "others": N_("%(number)s others"),
     "new": N_(", new this week"),
-    "stuck": N_(", stands still"),
-    "refused": N_(", refused"),
+    "failing": N_(", stands still"),
+    "denied": N_(", refused"),
 }
-"""Words in the picture."""
+"""Labels in the diagram."""
 
 
 @dataclass(frozen=True, slots=True)
-class CityLine:
-    """A line of the city, with names for people.
+class FlowRow:
+    """A data flow under one grant, with display names.
 
-    usual: exchanges in a period of this length, by the week before its end. last_ms: time of the
-    newest receipt, None if there is none. codes: of requests that got no receipt.
+    Attributes:
+        usual: Expected exchanges in a period of this length, based on the week before its end.
+        last_ms: Time of the latest receipt, if any.
+        codes: Error codes of the requests that got no receipt.
     """
 
     line: GrantNames
@@ -75,25 +77,27 @@ class CityLine:
     purpose: str
     usage: Usage
     usual: int
-    state: State
+    state: FlowState
     last_ms: int | None
     codes: tuple[str, ...]
 
 
-class Register(NamedTuple):
-    """All reads from one department. lines: the one with the most urgent state is first.
+class ProviderFlows(NamedTuple):
+    """All flows from one provider.
 
-    worst: the readers whose lines have that state.
+    Attributes:
+        lines: The flows, most urgent state first.
+        worst: The consumers whose flows are in that state.
     """
 
     name: str
     title: str
-    lines: tuple[CityLine, ...]
+    lines: tuple[FlowRow, ...]
     worst: tuple[str, ...]
 
 
 class PendingDecision(NamedTuple):
-    """A decision on a request for data. due_ms: Unix time of its deadline."""
+    """A pending decision on a grant request. `due_ms` is its deadline in Unix time."""
 
     due_ms: int
     deciders: tuple[str, ...]
@@ -102,138 +106,152 @@ class PendingDecision(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Choice:
-    """A person's choice of the period and of a register that fails.
+class Selection:
+    """The period, and optionally a simulated outage, that the user selected.
 
-    day: as YYYY-MM-DD, "" for the last minutes. lost: the register whose failure is looked at, by
-    its name, or "". since_ms, until_ms: the period. week_ms: beginning of its last week.
+    Attributes:
+        day: The day as YYYY-MM-DD, or "" for the live view.
+        outage: Name of the provider whose outage is simulated, or "".
+        week_ms: Start of the week that ends with the period.
     """
 
     day: str
-    lost: str
+    outage: str
     since_ms: int
     until_ms: int
     week_ms: int
 
 
 class CityNames:
-    """Titles of departments, and purposes in words, from a snapshot of the state."""
+    """Looks up department titles and grant purposes in a state snapshot."""
 
     def __init__(self, view: StateView) -> None:
         self._view = view
 
     def department(self, name: str) -> str:
         """Return a department's title, or its name if it has none."""
-        known = member(self._view, name)
-        return name if known is None else known.title or name
+        member = get_member(self._view, name)
+        return name if member is None else member.title or name
 
     def purpose(self, line: GrantNames) -> str:
-        """Return what a line is for, in the words of its consumer if it gave any."""
-        known = grant(self._view, bytes.fromhex(line.grant_id))
-        if known is None:
+        """Return a flow's purpose, preferring the consumer's own description."""
+        grant = get_grant(self._view, bytes.fromhex(line.grant_id))
+        if grant is None:
             return line.dataset
-        return str(known.request.description or known.request.purpose)
+        return str(grant.request.description or grant.request.purpose)
 
 
-def _city(visit: PageContext) -> PageResponse:
-    service = visit.service
-    tallies, now_ms = service.tallies, service.node.ledger_clock.now_ms()
-    assert tallies is not None, "a node with pages counts"
-    with snapshot_of(service) as view:
+def _show_city(ctx: PageContext) -> PageResponse:
+    department = ctx.department
+    stats, now_ms = department.usage_stats, department.node.ledger_clock.now_ms()
+    assert stats is not None, "a node with a console collects usage statistics"
+    with open_snapshot(department) as view:
         names = CityNames(view)
-        offset_ms = working_days(view).offset_ms
-        choice = _choice(visit.query, offset_ms, now_ms)
-        week = tallies.uses(choice.week_ms, choice.until_ms)
-        # A day more, so that what runs once a week does not end until it runs again.
-        began_ms = _week_until(now_ms, offset_ms) - DAY_MS
-        changes = tallies.changes((began_ms - WEEK_MS, began_ms), (began_ms, now_ms))
-        is_young = not any(change.before.exchanges for change in changes)
-        began, ended = _changed(changes)
-        marked = set() if is_young or choice.day or choice.lost else set(began)
-        rows = _rows(tallies.uses(choice.since_ms, choice.until_ms), week, names, choice, marked)
-        came, gone = (
+        offset_ms = get_working_days(view).offset_ms
+        selection = _parse_selection(ctx.query, offset_ms, now_ms)
+        week = stats.uses(selection.week_ms, selection.until_ms)
+        # One extra day, so that a weekly job does not appear to have ended just before it runs.
+        boundary_ms = _week_start(now_ms, offset_ms) - DAY_MS
+        changes = stats.changes((boundary_ms - WEEK_MS, boundary_ms), (boundary_ms, now_ms))
+        is_first_week = not any(change.before.exchanges for change in changes)
+        started, stopped = _started_and_stopped(changes)
+        new_lines = set() if is_first_week or selection.day or selection.outage else set(started)
+        rows = _build_rows(
+            stats.uses(selection.since_ms, selection.until_ms), week, names, selection, new_lines
+        )
+        started_labels, stopped_labels = (
             [
                 (
-                    names.department(each.consumer),
-                    names.department(each.provider),
-                    names.purpose(each),
+                    names.department(item.consumer),
+                    names.department(item.provider),
+                    names.purpose(item),
                 )
-                for each in lines[:NAMED_MAX]
+                for item in lines[:LISTED_MAX]
             ]
-            for lines in (began, ended)
+            for lines in (started, stopped)
         )
-        owed = [] if choice.day or choice.lost else sorted(_owed(visit.open_grants, view, now_ms))
-        registers = {use.line.provider: names.department(use.line.provider) for use in week}
-    if choice.lost and choice.lost not in registers:
-        text = LocalizedText("nobody read from %(name)s in the last seven days", name=choice.lost)
+        pending = (
+            []
+            if selection.day or selection.outage
+            else sorted(_pending_decisions(ctx.open_grants, view, now_ms))
+        )
+        providers = {entry.line.provider: names.department(entry.line.provider) for entry in week}
+    if selection.outage and selection.outage not in providers:
+        text = LocalizedText(
+            "nobody read from %(name)s in the last seven days", name=selection.outage
+        )
         raise Problem("not-found", text)
-    return visit.show(
+    return ctx.render(
         "city.html",
-        choice=choice,
-        drawing=_drawing(visit, rows, choice),
+        selection=selection,
+        diagram=_draw_diagram(ctx, rows, selection),
         rows=rows,
-        by_register=_by_register(rows),
+        by_provider=_group_by_provider(rows),
         rows_max=ROWS_MAX,
-        few=FEW,
-        of={state: [row for row in rows if row.state == state] for state in STATES},
-        answers=sum(row.usage.exchanges for row in rows),
-        among=len({name for row in rows for name in (row.provider, row.consumer)}),
-        came=came,
-        gone=gone,
-        owed=owed,
-        overdue=[each for each in owed if each.due_ms <= now_ms],
-        is_young=is_young,
-        registers=sorted(registers.items(), key=lambda each: each[1]),
+        columns_departments_max=COLUMNS_DEPARTMENTS_MAX,
+        by_state={state: [row for row in rows if row.state == state] for state in STATE_LABELS},
+        exchange_count=sum(row.usage.exchanges for row in rows),
+        department_count=len({name for row in rows for name in (row.provider, row.consumer)}),
+        started=started_labels,
+        stopped=stopped_labels,
+        pending=pending,
+        overdue=[item for item in pending if item.due_ms <= now_ms],
+        is_first_week=is_first_week,
+        providers=sorted(providers.items(), key=lambda item: item[1]),
         today=iso_day(now_ms + offset_ms),
-        days={name: iso_day(now_ms + offset_ms - ago * DAY_MS) for name, ago in DAYS.items()},
-        states=STATES,
-        named=NAMED_MAX,
+        days={
+            name: iso_day(now_ms + offset_ms - ago * DAY_MS) for name, ago in DAY_SHORTCUTS.items()
+        },
+        state_labels=STATE_LABELS,
+        listed_max=LISTED_MAX,
     )
 
 
-def _changed(changes: Iterable[Change]) -> tuple[list[GrantNames], list[GrantNames]]:
-    """Return the lines that have begun to read, and those that have stopped."""
-    began, ended = [], []
-    for each in changes:
-        if each.after.exchanges and not each.before.exchanges:
-            began.append(each.line)
-        elif each.before.exchanges and not each.after.exchanges:
-            ended.append(each.line)
-    return began, ended
+def _started_and_stopped(changes: Iterable[Change]) -> tuple[list[GrantNames], list[GrantNames]]:
+    """Return the flows that have started and those that have stopped."""
+    started, stopped = [], []
+    for change in changes:
+        if change.after.exchanges and not change.before.exchanges:
+            started.append(change.line)
+        elif change.before.exchanges and not change.after.exchanges:
+            stopped.append(change.line)
+    return started, stopped
 
 
-def _owed(open_grants: OpenGrants, view: StateView, now_ms: int) -> Iterator[PendingDecision]:
-    """Yield the decisions that departments owe each other."""
-    for known in open_grants.waiting(view, now_ms=now_ms):
-        found = turn(view, known, time_ms=now_ms)
-        if found is not None and found.due_ms:
+def _pending_decisions(
+    open_grants: GrantCache, view: StateView, now_ms: int
+) -> Iterator[PendingDecision]:
+    """Yield all pending decisions that have a deadline."""
+    for grant in open_grants.awaiting_action(view, now_ms=now_ms):
+        awaited = get_next_action(view, grant, time_ms=now_ms)
+        if awaited is not None and awaited.due_ms:
             yield PendingDecision(
-                found.due_ms, found.departments, known.consumer, title_of(view, known)
+                awaited.due_ms, awaited.departments, grant.consumer, grant_title(view, grant)
             )
 
 
 def iso_day(time_ms: int) -> str:
-    """Return the day of a time in UTC as YYYY-MM-DD, as the address of the page takes it."""
+    """Format the UTC date of a timestamp as YYYY-MM-DD, the format of the `day` parameter."""
     return datetime.fromtimestamp(time_ms / 1000, UTC).date().isoformat()
 
 
-def _week_until(until_ms: int, offset_ms: int) -> int:
-    """Return the beginning of the last seven local days before a moment. Its own day is the last.
+def _week_start(until_ms: int, offset_ms: int) -> int:
+    """Return the start of the seven local days that end with the day of `until_ms`.
 
-    Tallies count whole days. A week from the middle of a day would have eight.
+    The statistics count whole days, so a week that started at midday would cover eight.
     """
     return ((until_ms - 1 + offset_ms) // DAY_MS - 6) * DAY_MS - offset_ms
 
 
-def _choice(query: Mapping[str, str], offset_ms: int, now_ms: int) -> Choice:
-    """Read the address. offset_ms: how far local days are ahead of UTC. Raises Problem."""
-    lost, day = query.get("without", ""), query.get("day", "")
-    week_ms = _week_until(now_ms, offset_ms)
-    if lost:
-        return Choice("", lost, week_ms, now_ms, week_ms)
+def _parse_selection(query: Mapping[str, str], offset_ms: int, now_ms: int) -> Selection:
+    """Parse the query parameters. `offset_ms` is the local UTC offset. Raises Problem."""
+    outage, day = query.get("without", ""), query.get("day", "")
+    week_ms = _week_start(now_ms, offset_ms)
+    if outage:
+        return Selection("", outage, week_ms, now_ms, week_ms)
     if not day:
-        since_ms = (now_ms // MINUTE_MS - MINUTES + 1) * MINUTE_MS
-        return Choice("", "", since_ms, now_ms, week_ms)
+        since_ms = (now_ms // MINUTE_MS - LIVE_MINUTES + 1) * MINUTE_MS
+        return Selection("", "", since_ms, now_ms, week_ms)
     try:
         since_ms = (date.fromisoformat(day) - date(1970, 1, 1)).days * DAY_MS - offset_ms
     except ValueError:
@@ -242,85 +260,90 @@ def _choice(query: Mapping[str, str], offset_ms: int, now_ms: int) -> Choice:
     if not 0 <= since_ms <= now_ms:
         raise Problem("invalid-request", LocalizedText("%(day)s is not in the past", day=day))
     until_ms = min(since_ms + DAY_MS, now_ms)
-    return Choice(day, "", since_ms, until_ms, _week_until(until_ms, offset_ms))
+    return Selection(day, "", since_ms, until_ms, _week_start(until_ms, offset_ms))
 
 
-def _rows(
-    uses: Iterable[Use],
+def _build_rows(
+    usages: Iterable[Use],
     week: Sequence[Use],
     names: CityNames,
-    choice: Choice,
-    began: Collection[GrantNames],
-) -> list[CityLine]:
-    """Return all lines of the period and of the week before its end. Trouble is first.
+    selection: Selection,
+    started: Collection[GrantNames],
+) -> list[FlowRow]:
+    """Return all flows of the period and of the week before its end, most urgent first.
 
-    began: lines that are new.
+    Args:
+        started: The flows to mark as new.
     """
-    now = {use.line: use for use in uses}
-    usual = {use.line: use.tally.exchanges for use in week}
-    period_ms = choice.until_ms - choice.since_ms
+    current = {entry.line: entry for entry in usages}
+    usual = {entry.line: entry.tally.exchanges for entry in week}
+    period_ms = selection.until_ms - selection.since_ms
     rows = []
-    for line, use in ({use.line: use for use in week} | now).items():
+    for line, entry in ({entry.line: entry for entry in week} | current).items():
         if not line.consumer:
             continue
-        usage = now[line].tally if line in now else Usage()
-        row = CityLine(
+        usage = current[line].tally if line in current else Usage()
+        row = FlowRow(
             line,
             names.department(line.provider),
             names.department(line.consumer),
             names.purpose(line),
             usage,
-            usual.get(line, 0) * period_ms // (choice.until_ms - choice.week_ms),
-            _state(line, usage, choice, began),
-            use.purposes[-1].last_ms if use.purposes else None,
-            tuple(use.codes) if line in now else (),
+            usual.get(line, 0) * period_ms // (selection.until_ms - selection.week_ms),
+            _flow_state(line, usage, selection, started),
+            entry.purposes[-1].last_ms if entry.purposes else None,
+            tuple(entry.codes) if line in current else (),
         )
         rows.append(row)
-    order = list(STATES)
+    order = list(STATE_LABELS)
     rows.sort(key=lambda row: (order.index(row.state), -row.usage.exchanges, row.line))
     return rows
 
 
-def _by_register(rows: Iterable[CityLine]) -> list[Register]:
-    """Group lines by what they read from. Those that stand still are first, then the busiest."""
-    groups: dict[str, list[CityLine]] = {}
+def _group_by_provider(rows: Iterable[FlowRow]) -> list[ProviderFlows]:
+    """Group flows by provider. Providers with failing flows come first, then the busiest."""
+    groups: dict[str, list[FlowRow]] = {}
     for row in rows:
         groups.setdefault(row.line.provider, []).append(row)
-    found = []
+    providers = []
     for name, lines in groups.items():
         worst = (row.consumer for row in lines if row.state == lines[0].state)
-        found.append(Register(name, lines[0].provider, tuple(lines), tuple(dict.fromkeys(worst))))
-    found.sort(
-        key=lambda each: (
-            each.lines[0].state != "stuck",
-            -sum(row.usage.exchanges for row in each.lines),
+        providers.append(
+            ProviderFlows(name, lines[0].provider, tuple(lines), tuple(dict.fromkeys(worst)))
+        )
+    providers.sort(
+        key=lambda provider: (
+            provider.lines[0].state != "failing",
+            -sum(row.usage.exchanges for row in provider.lines),
         )
     )
-    return found
+    return providers
 
 
-def _state(line: GrantNames, usage: Usage, choice: Choice, began: Collection[GrantNames]) -> State:
-    if choice.lost:
-        lost = choice.lost == line.provider and usage.exchanges
-        return "lost" if lost else "flows" if usage.exchanges else "quiet"
+def _flow_state(
+    line: GrantNames, usage: Usage, selection: Selection, started: Collection[GrantNames]
+) -> FlowState:
+    if selection.outage:
+        is_affected = selection.outage == line.provider and usage.exchanges
+        return "affected" if is_affected else "active" if usage.exchanges else "idle"
     if usage.stands_still:
-        return "stuck" if usage.failed else "refused"
+        return "failing" if usage.failed else "denied"
     if not usage.exchanges:
-        return "quiet"
-    return "new" if line in began else "flows"
+        return "idle"
+    return "new" if line in started else "active"
 
 
-def _drawing(visit: PageContext, rows: Iterable[CityLine], choice: Choice) -> Markup:
-    def say(kind: str, number: int) -> str:
-        text = SAID.get(kind, "")
-        return text and visit._(text, number=visit.words.number(number))
+def _draw_diagram(ctx: PageContext, rows: Iterable[FlowRow], selection: Selection) -> Markup:
+    def label(key: str, number: int) -> str:
+        text = DIAGRAM_LABELS.get(key, "")
+        return text and ctx._(text, number=ctx.translator.format_number(number))
 
     flows = [
-        DrawnLine(row.provider, row.consumer, row.purpose, row.usage.exchanges, row.state)
+        Flow(row.provider, row.consumer, row.purpose, row.usage.exchanges, row.state)
         for row in rows
     ]
-    title = visit._("Who reads from whom, as a picture. The table below has the same.")
-    return draw_city(flows, say, span_ms=choice.until_ms - choice.since_ms, title=title)
+    title = ctx._("Who reads from whom, as a picture. The table below has the same.")
+    return draw_city(flows, label, span_ms=selection.until_ms - selection.since_ms, title=title)
 
 
-PAGES = (WebPage("/console/city", _city, menu=N_("City")),)
+PAGES = (WebPage("/console/city", _show_city, menu_label=N_("City")),)

@@ -1,7 +1,7 @@
-"""Data assets: whom each dataset serves, what nobody reads, and which requests were refused.
+"""The dataset usage page: who uses each dataset, unread fields, and refused grant requests.
 
-All counts are tallies. `concordat audit ask assets` and `refused` count the same again from the
-ledger alone.
+All counts come from the usage statistics. The audit queries `assets` and `refused` recompute them
+from the ledger alone.
 """
 
 from collections.abc import Iterable, Mapping
@@ -9,24 +9,28 @@ from dataclasses import dataclass
 from itertools import islice
 
 from audit.reports.usage_stats import GrantUse, Usage
-from contracts.catalogue import PEOPLES_USES, Dataset
-from contracts.grants import Grant, grant
+from contracts.catalogue import ACCESS_LOG_DATASET, Dataset
+from contracts.grants import Grant, get_grant
 from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.views.grant_history import title_of
-from node.console.views.service_levels import PERIODS, period_of, tallies_of, total
-from node.http.pagination import offered, snapshot_of
+from node.console.views.grant_history import grant_title
+from node.console.views.service_levels import PERIODS, get_usage_stats, parse_period, sum_usage
+from node.http.pagination import iter_offered_datasets, open_snapshot
 
 DATASETS_MAX = 1_000
-"""Limit of the datasets that are read for the page."""
+"""Most datasets loaded for the page."""
 
 SHOWN_MAX, REFUSED_MAX = 100, 20
-"""Limits of the rows of both lists."""
+"""Most rows in the two lists."""
 
 
 @dataclass(frozen=True, slots=True)
-class Asset:
-    """A dataset. services: how many rest on it. unread: fields that nobody read, but for the one by
-    which people are found."""
+class DatasetUsage:
+    """The usage of one dataset.
+
+    Attributes:
+        services: Number of public services that use it.
+        unread: Fields that nobody read, apart from the subject field.
+    """
 
     dataset: Dataset
     usage: Usage
@@ -34,55 +38,58 @@ class Asset:
     unread: tuple[str, ...]
 
 
-def assets_of(
-    datasets: Iterable[Dataset], uses: Iterable[GrantUse], read: Mapping[str, set[str]]
-) -> list[Asset]:
-    """Count for each dataset. read: fields by dataset. The one that serves most people is first.
+def usage_by_dataset(
+    datasets: Iterable[Dataset], usages: Iterable[GrantUse], read: Mapping[str, set[str]]
+) -> list[DatasetUsage]:
+    """Aggregate usage by dataset, ordered by the number of data subjects.
 
-    The lists of uses that nodes offer by themselves (`PEOPLES_USES`) are left out.
+    The access log datasets that nodes publish automatically are omitted.
+
+    Args:
+        read: The fields that were read, by dataset.
     """
     groups: dict[str, list[GrantUse]] = {}
-    for use in uses:
-        if use.tally.exchanges:
-            groups.setdefault(use.line.dataset, []).append(use)
-    found = []
-    for known in datasets:
-        if known.offer.name == PEOPLES_USES:
+    for usage in usages:
+        if usage.tally.exchanges:
+            groups.setdefault(usage.line.dataset, []).append(usage)
+    rows = []
+    for dataset in datasets:
+        if dataset.offer.name == ACCESS_LOG_DATASET:
             continue
-        name = f"{known.publisher}/{known.offer.name}"
+        name = f"{dataset.publisher}/{dataset.offer.name}"
         group = groups.get(name, [])
-        services = {(use.line.consumer, use.service) for use in group}
-        seen = {known.subject_field, *read.get(name, ())}
-        unread = tuple(field for field, _ in known.fields if field not in seen)
-        found.append(Asset(known, total(group), len(services), unread))
-    found.sort(key=lambda each: (-each.usage.people, -each.usage.exchanges, each.dataset.title))
-    return found
+        services = {(usage.line.consumer, usage.service) for usage in group}
+        seen = {dataset.subject_field, *read.get(name, ())}
+        unread = tuple(field for field, _ in dataset.fields if field not in seen)
+        rows.append(DatasetUsage(dataset, sum_usage(group), len(services), unread))
+    rows.sort(key=lambda row: (-row.usage.people, -row.usage.exchanges, row.dataset.title))
+    return rows
 
 
-def _assets(visit: PageContext) -> PageResponse:
-    tallies = tallies_of(visit)
-    with snapshot_of(visit.service) as view:
-        period = period_of(visit, view)
+def _show_dataset_usage(ctx: PageContext) -> PageResponse:
+    stats = get_usage_stats(ctx)
+    with open_snapshot(ctx.department) as view:
+        period = parse_period(ctx, view)
         times = (period.since_ms, period.until_ms)
-        datasets = islice(offered(view), DATASETS_MAX)
-        found = assets_of(datasets, tallies.grants(*times), tallies.fields_read(*times))
-        refused: list[tuple[Grant, str]] = []
-        for grant_id in tallies.refused(*times, limit=REFUSED_MAX):
-            known = grant(view, bytes.fromhex(grant_id))
-            if known is not None:
-                refused.append((known, title_of(view, known)))
-    return visit.show(
-        "assets.html",
+        datasets = islice(iter_offered_datasets(view), DATASETS_MAX)
+        rows = usage_by_dataset(datasets, stats.grants(*times), stats.fields_read(*times))
+        refused_grants: list[tuple[Grant, str]] = []
+        for grant_id in stats.refused(*times, limit=REFUSED_MAX):
+            grant = get_grant(view, bytes.fromhex(grant_id))
+            if grant is not None:
+                refused_grants.append((grant, grant_title(view, grant)))
+    return ctx.render(
+        "dataset_usage.html",
         period=period,
         periods=PERIODS,
-        assets=found[:SHOWN_MAX],
-        count=len(found),
-        unused=sum(1 for each in found if not each.usage.exchanges),
-        unread=sum(len(each.unread) for each in found if each.usage.exchanges),
-        refused=refused,
+        rows=rows[:SHOWN_MAX],
+        count=len(rows),
+        unused=sum(1 for row in rows if not row.usage.exchanges),
+        unread=sum(len(row.unread) for row in rows if row.usage.exchanges),
+        refused_grants=refused_grants,
         refused_max=REFUSED_MAX,
-        url=str(visit.request.base_url).rstrip("/"),
+        url=str(ctx.request.base_url).rstrip("/"),
     )
 
 
-PAGES = (WebPage("/console/city/assets", _assets),)
+PAGES = (WebPage("/console/city/dataset-usage", _show_dataset_usage),)

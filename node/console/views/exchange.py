@@ -1,4 +1,4 @@
-"""One exchange, or all of a case: its stations with times, and what to do where it stopped."""
+"""The exchange page: the timeline of an exchange or of a case's exchanges, with remedies."""
 
 import re
 from collections.abc import Iterator, Sequence
@@ -20,136 +20,156 @@ from ledger.store_keys import (
 )
 from ledger.types import LeafIndex
 from node.console.i18n import N_
-from node.console.page_context import PageContext, PageResponse, WebPage, check_texts
-from node.console.views.grant_history import title_at
-from node.http.pagination import height_of_leaf, snapshot_of
+from node.console.page_context import PageContext, PageResponse, WebPage, validate_characters
+from node.console.views.grant_history import dataset_title
+from node.http.pagination import height_of_leaf, open_snapshot
 from node.http.problems import Problem
-from node.http.routes.exchanges import find_exchanges, show_exchange
+from node.http.routes.exchanges import get_exchange, list_exchanges
 from node.http.schemas.sharing import ExchangeSummary
 from node.replica.ports import StoreReader
 from node.tasks.department import Department
 
 SHOWN_MAX = 20
-"""Exchanges of a case on one page."""
+"""Most exchanges of a case on one page."""
 
-LEAVES_MAX = 20_000
-"""Records after the receipts of one page among which their ends are looked for, in all. An end
-usually follows within seconds."""
+SCAN_LEAVES_MAX = 20_000
+"""Most leaves scanned per page for the acknowledgements or voids that follow the receipts.
 
-ATTACHED_BYTES_MAX = 16 * 1024 * 1024
-"""Limit of the bytes of attachments that are searched for these ends, in all."""
+These usually follow within seconds.
+"""
 
-ENDS = ("exchange.acknowledgements", "exchange.voids")
-"""Kinds of records that end an exchange."""
+SCAN_BYTES_MAX = 16 * 1024 * 1024
+"""Most attachment bytes scanned per page for acknowledgements and voids."""
+
+OUTCOME_KINDS = ("exchange.acknowledgements", "exchange.voids")
+"""Kinds of the records that complete an exchange."""
 
 
 @dataclass(frozen=True, slots=True)
 class ExchangeTimeline:
-    """The stations of an exchange. Times are Unix milliseconds, None if it did not get there.
+    """The steps of an exchange. Times are Unix milliseconds, or None if the step was not reached.
 
-    title: of its dataset.
-    receipt_ms: when the provider signed the receipt. certified_ms: of the receipt's block. end_ms:
-    of the block with the consumer's acknowledgement, or with the provider's void. void: its reason.
-    is_searched: whether all records that may have this end were searched.
+    Attributes:
+        title: Title of the dataset.
+        receipt_ms: When the provider signed the receipt.
+        certified_ms: Time of the receipt's block.
+        end_ms: Time of the block with the consumer's acknowledgement or the provider's void.
+        void_reason: Empty unless the receipt was voided.
+        is_search_complete: Whether all records that could contain the outcome were scanned.
     """
 
-    asked: ExchangeSummary
+    summary: ExchangeSummary
     title: str
     receipt_ms: int | None = None
     certified_ms: int | None = None
     end_ms: int | None = None
-    void: str = ""
-    is_searched: bool = True
+    void_reason: str = ""
+    is_search_complete: bool = True
 
 
-async def _page(visit: PageContext) -> PageResponse:
-    """Look up what a person typed. The look leaves a record, so it takes a form and no address."""
-    found: Sequence[ExchangeSummary] = ()
-    more, refused = False, None
-    wanted, reason = (str(visit.typed.get(name, "")).strip() for name in ("wanted", "reason"))
-    if visit.sent and wanted:
+async def _show_exchanges(ctx: PageContext) -> PageResponse:
+    """Look up an exchange or a case. The lookup is logged on the ledger, so it requires a POST."""
+    summaries: Sequence[ExchangeSummary] = ()
+    has_more, problem = False, None
+    search, reason = (str(ctx.form.get(name, "")).strip() for name in ("search", "reason"))
+    if ctx.submitted and search:
         try:
-            found, more = await _find(visit, wanted, reason)
-        except Problem as problem:
-            refused = problem
-    courses = [await run_sync(_course, visit.service, each, len(found)) for each in found]
-    return visit.show(
+            summaries, has_more = await _look_up(ctx, search, reason)
+        except Problem as error:
+            problem = error
+    timelines = [
+        await run_sync(_build_timeline, ctx.department, summary, len(summaries))
+        for summary in summaries
+    ]
+    return ctx.render(
         "exchange.html",
-        status=200 if refused is None else 422,
-        refused=refused,
-        courses=courses,
-        more=more,
-        wanted=wanted or visit.query.get("id", ""),
+        status=200 if problem is None else 422,
+        problem=problem,
+        timelines=timelines,
+        has_more=has_more,
+        search=search or ctx.query.get("id", ""),
         reason=reason,
-        name_of=visit.name_of,
+        display_name=ctx.display_name,
     )
 
 
-async def _find(
-    visit: PageContext, wanted: str, reason: str
+async def _look_up(
+    ctx: PageContext, search: str, reason: str
 ) -> tuple[Sequence[ExchangeSummary], bool]:
-    """Return the exchanges with an id or a case, and whether there are more. Raises Problem."""
-    service, person = visit.service, visit.token
-    check_texts([reason])
-    if not re.fullmatch("[0-9a-f]{64}", wanted):
-        page = await find_exchanges(service, person, case=wanted, limit=SHOWN_MAX, reason=reason)
+    """Return the exchanges for an id or case, and whether there are more. Raises Problem."""
+    department, token = ctx.department, ctx.token
+    validate_characters([reason])
+    if not re.fullmatch("[0-9a-f]{64}", search):
+        page = await list_exchanges(department, token, case=search, limit=SHOWN_MAX, reason=reason)
         return page.items, page.next is not None
     try:
-        return [await show_exchange(service, person, wanted, reason)], False
+        return [await get_exchange(department, token, search, reason)], False
     except Problem as problem:
         if problem.kind != "not-found":
             raise
         return [], False
 
 
-def _course(service: Department, asked: ExchangeSummary, courses: int) -> ExchangeTimeline:
-    """Find the stations of an exchange on the ledger. Blocks.
+def _build_timeline(
+    department: Department, summary: ExchangeSummary, timeline_count: int
+) -> ExchangeTimeline:
+    """Build an exchange's timeline from the ledger. Blocks.
 
-    courses: how many the page shows. They share its limits.
+    Args:
+        timeline_count: Number of timelines on the page, which share the scan limits.
     """
-    with snapshot_of(service) as view:
-        title = title_at(view, asked.dataset)
-        if asked.receipt_record is None:
-            return ExchangeTimeline(asked, title)
+    with open_snapshot(department) as view:
+        title = dataset_title(view, summary.dataset)
+        if summary.receipt_record is None:
+            return ExchangeTimeline(summary, title)
         reader = view.reader
-        place = find_record(reader.get, bytes.fromhex(asked.receipt_record))
-        if place is None:
-            return ExchangeTimeline(asked, title)
-        receipt_ms = parse_leaf(read_leaf(reader.get, place.leaf_index)).header.created_ms
-        certified_ms = _block_ms(reader, place.height)
-        parties = (service.author.department, asked.dataset.partition("/")[0])
-        exchange_id = bytes.fromhex(asked.exchange_id)
-        is_searched = True
-        for leaf_index, data in _following(reader, place.leaf_index, parties, courses):
-            item = None if data is None else _end_in(data, exchange_id)
-            is_searched = is_searched and data is not None
+        location = find_record(reader.get, bytes.fromhex(summary.receipt_record))
+        if location is None:
+            return ExchangeTimeline(summary, title)
+        receipt_ms = parse_leaf(read_leaf(reader.get, location.leaf_index)).header.created_ms
+        certified_ms = _block_time_ms(reader, location.height)
+        parties = (department.signer.department, summary.dataset.partition("/")[0])
+        exchange_id = bytes.fromhex(summary.exchange_id)
+        is_search_complete = True
+        for leaf_index, data in _scan_outcome_records(
+            reader, location.leaf_index, parties, timeline_count
+        ):
+            item = None if data is None else _find_outcome(data, exchange_id)
+            is_search_complete = is_search_complete and data is not None
             if item is not None:
-                end_ms = _block_ms(reader, height_of_leaf(reader, leaf_index))
-                void = item.reason if isinstance(item, Void) else ""
-                return ExchangeTimeline(asked, title, receipt_ms, certified_ms, end_ms, void)
-        return ExchangeTimeline(asked, title, receipt_ms, certified_ms, is_searched=is_searched)
+                end_ms = _block_time_ms(reader, height_of_leaf(reader, leaf_index))
+                void_reason = item.reason if isinstance(item, Void) else ""
+                return ExchangeTimeline(
+                    summary, title, receipt_ms, certified_ms, end_ms, void_reason
+                )
+        return ExchangeTimeline(
+            summary, title, receipt_ms, certified_ms, is_search_complete=is_search_complete
+        )
 
 
-def _following(
-    reader: StoreReader, leaf_index: int, parties: Sequence[str], courses: int
+def _scan_outcome_records(
+    reader: StoreReader, leaf_index: int, parties: Sequence[str], timeline_count: int
 ) -> Iterator[tuple[int, bytes | None]]:
-    """Yield the attachments after a leaf that may end an exchange, each with its leaf index.
+    """Yield the leaf index and attachment of each later record that may complete an exchange.
 
-    An attachment is None if it has left this node, and the last one if a limit ends the search.
-    parties: the departments that can end it.
+    The attachment is None if this node does not have it. A final None means that a limit ended the
+    scan.
+
+    Args:
+        parties: The departments that can complete the exchange.
     """
-    left_bytes = ATTACHED_BYTES_MAX // courses
-    first, last = leaf_index + 1, leaf_index + 1 + LEAVES_MAX // courses
+    remaining_bytes = SCAN_BYTES_MAX // timeline_count
+    first, last = leaf_index + 1, leaf_index + 1 + SCAN_LEAVES_MAX // timeline_count
     for key, leaf in reader.scan(leaf_key(LeafIndex(first)), leaf_key(LeafIndex(last))):
-        if not any(kind.encode() in leaf for kind in ENDS):  # most need no parsing
+        if not any(kind.encode() in leaf for kind in OUTCOME_KINDS):  # avoids parsing most leaves
             continue
         header = parse_leaf(leaf).header
-        if header.kind in ENDS and header.department in parties:
+        if header.kind in OUTCOME_KINDS and header.department in parties:
             index = LeafIndex(read_number(key[1:]))
             data = reader.get(attached_key(index))
             yield index, data
-            left_bytes -= len(data or b"")
-            if left_bytes < 0:
+            remaining_bytes -= len(data or b"")
+            if remaining_bytes < 0:
                 break
     else:
         if reader.get(leaf_key(LeafIndex(last))) is None:
@@ -157,9 +177,9 @@ def _following(
     yield last, None
 
 
-def _end_in(attached: bytes, exchange_id: bytes) -> Acknowledgement | Void | None:
-    """Return what ended an exchange if an attachment has it."""
-    if exchange_id not in attached:  # most do not, and need no parsing
+def _find_outcome(attached: bytes, exchange_id: bytes) -> Acknowledgement | Void | None:
+    """Return an exchange's acknowledgement or void, if the attachment contains it."""
+    if exchange_id not in attached:  # avoids parsing most attachments
         return None
     for data in parse_items(attached):
         if data[EXCHANGE_ID] == exchange_id:
@@ -169,17 +189,17 @@ def _end_in(attached: bytes, exchange_id: bytes) -> Acknowledgement | Void | Non
     return None
 
 
-def _block_ms(reader: StoreReader, height: int) -> int:
+def _block_time_ms(reader: StoreReader, height: int) -> int:
     leaf = find_header(reader.get, height)
-    assert leaf is not None, "a record is in a block"
+    assert leaf is not None, "every record is in a block"
     return parse_block_header(read_leaf(reader.get, leaf)).time_ms
 
 
 PAGES = (
     WebPage(
         "/console/exchange",
-        _page,
+        _show_exchanges,
         roles=("app", "steward", "auditor"),
-        menu=N_("Exchanges"),
+        menu_label=N_("Exchanges"),
     ),
 )

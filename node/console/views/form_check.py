@@ -1,26 +1,31 @@
-"""The form check: which fields of a form a department already holds, so that nobody has to ask."""
+"""The form check page: finds the fields of a form that some department already provides."""
 
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
 from contracts.catalogue import parse_description
-from contracts.consortium import member
+from contracts.consortium import get_member
 from ledger.store_keys import read_document
 from node.console.page_context import PageContext, PageResponse, WebPage
-from node.http.pagination import offered, snapshot_of
+from node.http.pagination import iter_offered_datasets, open_snapshot
 from node.tasks.department import Department
 
-WANTED_MAX = 100
-"""Fields of a form that are looked for at once."""
+FIELDS_MAX = 100
+"""Most form fields checked per request."""
 
-HOLDERS_MAX = 3
-"""Holders that are named for each field."""
+MATCHES_MAX = 3
+"""Most matches shown per form field."""
 
 
 @dataclass(frozen=True, slots=True)
-class HeldField:
-    """A field of a dataset. publisher: title of the department. dataset: publisher/name."""
+class DatasetField:
+    """A field of a published dataset.
+
+    Attributes:
+        publisher: Title of the department.
+        dataset: The dataset as `publisher/name`.
+    """
 
     publisher: str
     dataset: str
@@ -31,67 +36,73 @@ class HeldField:
 
 
 class FormField:
-    """A field of a form, with the fields of datasets that are likely the same."""
+    """A field of a form, with the dataset fields that probably match it."""
 
-    def __init__(self, text: str, holders: list[HeldField]) -> None:
-        """Read the text once. It can be long, and a city has thousands of fields."""
-        self.holders = holders
-        self._words = words_of(text)
-        self._part = "" if text.isascii() else text.casefold()
+    def __init__(self, label: str, matches: list[DatasetField]) -> None:
+        """Tokenize the label once: it can be long, and is compared with thousands of fields."""
+        self.matches = matches
+        self._words = tokenize(label)
+        self._substring = "" if label.isascii() else label.casefold()
 
-    def fits(self, words: frozenset[str], meaning: str) -> bool:
-        """Tell whether a dataset's field is likely this one. words: of its name and its meaning.
+    def is_match(self, words: frozenset[str], meaning: str) -> bool:
+        """Return whether a dataset field probably matches this one.
 
-        It is if it has all words of this one. Chinese has no spaces, so there a part of the meaning
-        is enough.
+        It matches if it contains all words of this field's label. Chinese has no spaces, so a
+        non-ASCII label also matches as a substring of the meaning.
+
+        Args:
+            words: The words in the dataset field's name and meaning.
         """
-        is_part = bool(self._part) and self._part in meaning
-        return is_part or (bool(self._words) and self._words <= words)
+        is_substring = bool(self._substring) and self._substring in meaning
+        return is_substring or (bool(self._words) and self._words <= words)
 
 
-def _page(visit: PageContext) -> PageResponse:
-    text = str(visit.typed.get("fields", ""))
-    wanted = list(dict.fromkeys(filter(None, map(str.strip, re.split(r"[\n\t;]+", text)))))
-    found: dict[str, list[HeldField]] = {each: [] for each in wanted[:WANTED_MAX]}
-    if found:
-        fields = [FormField(each, holders) for each, holders in found.items()]
-        for holder in _offered(visit.service):
-            words, meaning = words_of(f"{holder.field} {holder.meaning}"), holder.meaning.casefold()
-            for each in fields:
-                if each.fits(words, meaning):
-                    each.holders.append(holder)
-    for holders in found.values():
-        holders.sort(key=lambda each: (not each.authoritative, each.dataset, each.field))
-    return visit.show(
-        "forms.html",
+def _show_form_check(ctx: PageContext) -> PageResponse:
+    text = str(ctx.form.get("fields", ""))
+    labels = list(dict.fromkeys(filter(None, map(str.strip, re.split(r"[\n\t;]+", text)))))
+    matches_by_label: dict[str, list[DatasetField]] = {label: [] for label in labels[:FIELDS_MAX]}
+    if matches_by_label:
+        fields = [FormField(label, matches) for label, matches in matches_by_label.items()]
+        for candidate in _published_fields(ctx.department):
+            words, meaning = (
+                tokenize(f"{candidate.field} {candidate.meaning}"),
+                candidate.meaning.casefold(),
+            )
+            for field in fields:
+                if field.is_match(words, meaning):
+                    field.matches.append(candidate)
+    for matches in matches_by_label.values():
+        matches.sort(key=lambda match: (not match.authoritative, match.dataset, match.field))
+    return ctx.render(
+        "form_check.html",
         text=text,
-        found=found,
-        to_ask=[each for each, holders in found.items() if not holders],
-        left_out=max(0, len(wanted) - WANTED_MAX),
-        holders_max=HOLDERS_MAX,
+        matches_by_label=matches_by_label,
+        unmatched=[label for label, matches in matches_by_label.items() if not matches],
+        omitted_count=max(0, len(labels) - FIELDS_MAX),
+        matches_max=MATCHES_MAX,
     )
 
 
-def _offered(service: Department) -> Iterator[HeldField]:
-    """Yield each field of each dataset that is offered. Blocks."""
-    with snapshot_of(service) as view:
-        for known in offered(view):
-            owner = member(view, known.publisher)
-            described = parse_description(read_document(view.reader.get, known.document))
-            for field in described.fields:
-                yield HeldField(
-                    publisher=known.publisher if owner is None else owner.title,
-                    dataset=f"{known.publisher}/{known.offer.name}",
-                    title=known.title,
+def _published_fields(department: Department) -> Iterator[DatasetField]:
+    """Yield every field of every dataset on offer. Blocks."""
+    with open_snapshot(department) as view:
+        for dataset in iter_offered_datasets(view):
+            owner = get_member(view, dataset.publisher)
+            description = parse_description(read_document(view.reader.get, dataset.document))
+            for field in description.fields:
+                yield DatasetField(
+                    publisher=dataset.publisher if owner is None else owner.title,
+                    dataset=f"{dataset.publisher}/{dataset.offer.name}",
+                    title=dataset.title,
                     field=field.name,
                     meaning=field.meaning,
-                    authoritative=known.offer.authoritative,
+                    authoritative=dataset.offer.authoritative,
                 )
 
 
-def words_of(text: str) -> frozenset[str]:
-    """Return the words of a text, in lower case."""
+def tokenize(text: str) -> frozenset[str]:
+    """Split a string into case-folded words."""
     return frozenset(re.findall(r"[^\W_]+", text.casefold()))
 
 
-PAGES = (WebPage("/console/forms", _page),)
+PAGES = (WebPage("/console/form-check", _show_form_check),)

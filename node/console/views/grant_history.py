@@ -1,21 +1,24 @@
-"""Everything that was done about a grant, as pages show it."""
+"""Reads a grant's history and its dataset's title for display."""
 
 from typing import NamedTuple
 
-from contracts.catalogue import dataset
+from contracts.catalogue import get_dataset
 from contracts.grants import Grant
 from contracts.registry import CONTRACTS
-from contracts.state import acts_list
+from contracts.state import grant_events_list
 from ledger import store_keys
 from ledger.records import parse_leaf
-from ledger.store_keys import find_record, place_of, read_leaf
+from ledger.store_keys import find_record, hash_key, read_leaf
 from node.storage.leveldb import StateView
 
 
 class HistoryEntry(NamedTuple):
-    """One act. record_id: in hexadecimal. kind: of the record, without its first word.
+    """One action on a grant.
 
-    said: a reason, question or answer.
+    Attributes:
+        record_id: In hexadecimal.
+        kind: The record kind without its prefix, such as "approve".
+        comment: The reason, question, answer or findings.
     """
 
     record_id: str
@@ -23,44 +26,44 @@ class HistoryEntry(NamedTuple):
     department: str
     actor: str
     time_ms: int
-    said: str
+    comment: str
     height: int
 
 
-def newest_acts(view: StateView, known: Grant, count: int) -> list[HistoryEntry]:
-    """Return the newest acts on a grant, the newest first. count: how many at most."""
-    place = place_of(acts_list(known.grant_id))
-    found = []
-    for number in range(known.acts.count - 1, max(-1, known.acts.count - 1 - count), -1):
-        item = view.reader.get(store_keys.list_item_key(place, number=number))
-        where = None if item is None else find_record(view.reader.get, item[:32])
-        if item is None or where is None:
+def recent_history(view: StateView, grant: Grant, count: int) -> list[HistoryEntry]:
+    """Return up to `count` of the latest actions on a grant, newest first."""
+    list_key = hash_key(grant_events_list(grant.grant_id))
+    entries = []
+    for number in range(grant.events.count - 1, max(-1, grant.events.count - 1 - count), -1):
+        item = view.reader.get(store_keys.list_item_key(list_key, number=number))
+        location = None if item is None else find_record(view.reader.get, item[:32])
+        if item is None or location is None:
             break
-        header = parse_leaf(read_leaf(view.reader.get, where.leaf_index)).header
+        header = parse_leaf(read_leaf(view.reader.get, location.leaf_index)).header
         body = CONTRACTS[header.kind].body.decode(bytes(header.body))
-        said = getattr(body, "reason", "") or getattr(body, "findings", "")
-        word = header.kind.partition(".")[2]
-        found.append(
+        comment = getattr(body, "reason", "") or getattr(body, "findings", "")
+        kind = header.kind.partition(".")[2]
+        entries.append(
             HistoryEntry(
                 item[:32].hex(),
-                word,
+                kind,
                 header.department,
                 header.actor,
                 header.created_ms,
-                said,
-                where.height,
+                comment,
+                location.height,
             )
         )
-    return found
+    return entries
 
 
-def title_of(view: StateView, known: Grant) -> str:
-    """Return the title of a grant's dataset, or its name if it has none."""
-    return title_at(view, f"{known.request.provider}/{known.request.dataset}")
+def grant_title(view: StateView, grant: Grant) -> str:
+    """Return the title of a grant's dataset, or its name if the dataset is unknown."""
+    return dataset_title(view, f"{grant.request.provider}/{grant.request.dataset}")
 
 
-def title_at(view: StateView, place: str) -> str:
-    """Return the title of the dataset at `publisher/name`, or its name if it has none."""
-    publisher, _, name = place.partition("/")
-    offered = dataset(view, publisher, name)
-    return name if offered is None else offered.title
+def dataset_title(view: StateView, dataset_id: str) -> str:
+    """Return the title of the dataset `publisher/name`, or its name if the dataset is unknown."""
+    publisher, _, name = dataset_id.partition("/")
+    published = get_dataset(view, publisher, name)
+    return name if published is None else published.title

@@ -1,4 +1,4 @@
-"""The page of one request: what it asks, what follows from a yes, and the decision."""
+"""The grant request page: what is requested, the effect of approving it, and the decision form."""
 
 import re
 from collections.abc import Sequence
@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 from anyio.to_thread import run_sync
 from msgspec.structs import replace
 
-from contracts.catalogue import dataset, parse_description
-from contracts.consortium import share_a_signer
+from contracts.catalogue import get_dataset, parse_description
+from contracts.consortium import have_common_signer
 from contracts.emergencies import EmergencyConfirm, EmergencyReview
 from contracts.exchanges import parse_item
 from contracts.grants import (
@@ -19,334 +19,363 @@ from contracts.grants import (
     GrantDecision,
     GrantReply,
     GrantRequest,
-    ended,
-    grant,
-    own_standing,
-    turn,
+    check_grant_active,
+    check_grant_usable,
+    get_grant,
+    get_next_action,
 )
-from contracts.state import held_list, receipts_list
+from contracts.state import consumer_grants_list, receipts_list
 from ledger import store_keys
 from ledger.attachments import parse_items
 from ledger.codec import Format
-from ledger.store_keys import find_record, place_of, read_document
+from ledger.store_keys import find_record, hash_key, read_document
 from node.console.i18n import N_, Translator
 from node.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
-    check_texts,
-    end_typed,
-    faulty,
+    invalid_form,
+    parse_end_date,
+    validate_characters,
 )
-from node.console.views.grant_history import newest_acts, title_of
-from node.console.views.partial_approval import NAMES, amounts, part_typed
+from node.console.views.grant_history import grant_title, recent_history
+from node.console.views.partial_approval import (
+    NARROWING_FIELDS,
+    limit_fields,
+    parse_partial_approval,
+)
 from node.exchange.auto_approval import ACTOR as POLICY_ENGINE
 from node.exchange.batcher import ACTOR as GATEWAY
-from node.http.authorization import whole_id
-from node.http.pagination import snapshot_of
+from node.http.authorization import resolve_id
+from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.http.routes.grants import approve_grant
 from node.http.submit import WriteOptions, write
 from node.storage.leveldb import StateView
 from node.tasks.department import Department
 
-MACHINES = (POLICY_ENGINE, GATEWAY)
-"""Actors of a node that are no people."""
+SYSTEM_ACTORS = (POLICY_ENGINE, GATEWAY)
+"""Actor names that denote a node's automated components instead of users."""
 
-SAID_MAX = 500
-"""Letters of a reason, a question or an answer."""
+COMMENT_MAX = 500
+"""Maximum length of a reason, question or answer, in characters."""
 
-ACTS_SHOWN = 20
-"""Limit of the acts that the page lists."""
+HISTORY_MAX = 20
+"""Most history entries shown."""
 
-ASKED_BEFORE_MAX = 200
-"""Newest exchanges of an earlier grant that are searched for fields that were never asked."""
+SAMPLED_EXCHANGES_MAX = 200
+"""Number of an earlier grant's latest exchanges that are scanned for unused fields."""
 
-EARLIER_MAX = 5
-"""Newest earlier grants among which the last used one is looked for."""
-
-
-ROWS_SHOWN = 60
-"""Limit of the dataset's fields on the page. If more are open or asked for, it has all of those:
-each needs its box, because an approval closes a field without a tick."""
+EARLIER_GRANTS_MAX = 5
+"""Number of earlier grants that are scanned for the latest one with exchanges."""
 
 
-class Row(NamedTuple):
-    """A field of the dataset. now: whether the consumer reads it already. then: whether it could
-    after a yes."""
+FIELD_ROWS_MAX = 60
+"""Most dataset fields shown, except that granted and requested fields are always shown.
+
+Each requested field needs its checkbox, because an approval excludes unchecked fields.
+"""
+
+
+class FieldRow(NamedTuple):
+    """A dataset field, and whether the consumer can read it now and after an approval."""
 
     name: str
     meaning: str
-    now: bool
-    then: bool
+    readable_now: bool
+    readable_after: bool
 
 
-class Before(NamedTuple):
-    """The use of an earlier grant. unasked: granted fields that none of the newest exchanges asked
-    for. seen: number of these exchanges."""
+class PriorUsage(NamedTuple):
+    """The usage of an earlier grant.
+
+    Attributes:
+        unused_fields: Granted fields that none of the latest exchanges requested.
+        sample_size: Number of exchanges examined.
+    """
 
     grant: Grant
-    unasked: tuple[str, ...]
-    seen: int
+    unused_fields: tuple[str, ...]
+    sample_size: int
 
 
-async def _request(visit: PageContext) -> PageResponse:
-    """Show a request, or sign the decision that was sent."""
-    grant_id = bytes.fromhex(whole_id(visit.service, visit.named["grant_id"], what="grant"))
-    refused = None
-    if visit.sent:
+async def _handle_request(ctx: PageContext) -> PageResponse:
+    """Show a grant request, or handle a submitted decision."""
+    grant_id = bytes.fromhex(resolve_id(ctx.department, ctx.path_params["grant_id"], what="grant"))
+    problem = None
+    if ctx.submitted:
         try:
-            await _sign(visit, grant_id)
-        except Problem as problem:
-            refused = problem
-            if problem.code and _has_changed(visit, grant_id):
-                refused = Problem("already-changed", "")
+            await _submit_decision(ctx, grant_id)
+        except Problem as error:
+            problem = error
+            if error.code and _has_changed(ctx, grant_id):
+                problem = Problem("edit-conflict", "")
         else:
-            return visit.go(f"/console/requests/{grant_id.hex()}")
-    return await run_sync(_shown, visit, grant_id, refused)
+            return ctx.redirect(f"/console/requests/{grant_id.hex()}")
+    return await run_sync(_render_request, ctx, grant_id, problem)
 
 
-def _has_changed(visit: PageContext, grant_id: bytes) -> bool:
-    """Return True if somebody else has acted since the person saw the request."""
-    known = grant(visit.service.node.view(), grant_id)
-    return known is not None and visit.typed.get("seen") != str(known.acts.count)
+def _has_changed(ctx: PageContext, grant_id: bytes) -> bool:
+    """Return whether someone else has acted on the grant since the form was rendered."""
+    grant = get_grant(ctx.department.node.view(), grant_id)
+    return grant is not None and ctx.form.get("seen") != str(grant.events.count)
 
 
-async def _sign(visit: PageContext, grant_id: bytes) -> None:
-    """Write a decision to the ledger. Raises Problem.
+async def _submit_decision(ctx: PageContext, grant_id: bytes) -> None:
+    """Write a decision to the ledger, with optimistic concurrency control.
 
-    The form names the version and the number of acts that the person saw. If there are more by now,
-    nothing is written, and the page shows what has changed. A grant ends whatever has changed.
+    The form contains the version and the number of actions that the user saw. If there are more by
+    now, nothing is written and the page shows what changed. A revocation is written regardless.
+
+    Raises:
+        Problem: The form is invalid or outdated, or the write failed.
     """
-    typed = {name: str(value).strip() for name, value in visit.typed.items()}
-    known = grant(visit.service.node.view(), grant_id)
-    if known is None:
+    form = {name: str(value).strip() for name, value in ctx.form.items()}
+    grant = get_grant(ctx.department.node.view(), grant_id)
+    if grant is None:
         raise Problem("not-found", f"there is no grant {grant_id.hex()}")
-    options = WriteOptions(wait="certified", dry_run=False, key=typed.get("once") or None)
-    first = options.key and visit.service.author.first_try(visit.token.name, options.key)
-    decision = typed.get("decision", "")
-    if not first and decision != "revoke" and typed.get("seen") != str(known.acts.count):
-        raise Problem("already-changed", "")
-    named = re.fullmatch("[0-9]{1,9}", typed.get("version", ""))
-    version = int(named[0]) if named else 1
+    options = WriteOptions(wait="certified", dry_run=False, key=form.get("idempotency_key") or None)
+    previous = options.key and ctx.department.signer.first_try(ctx.token.name, options.key)
+    decision = form.get("decision", "")
+    if not previous and decision != "revoke" and form.get("seen") != str(grant.events.count):
+        raise Problem("edit-conflict", "")
+    version_match = re.fullmatch("[0-9]{1,9}", form.get("version", ""))
+    version = int(version_match[0]) if version_match else 1
     if decision == "approve":
-        asked = known.asked if known.pending is not None else known.wanted or known.request
-        now_ms = visit.service.node.ledger_clock.now_ms()
-        part = part_typed(visit.typed, asked, _so_far(known), visit.words, now_ms=now_ms)
-        await approve_grant(visit.service, visit.token, grant_id.hex(), options, part, version)
+        request = (
+            grant.latest_request
+            if grant.pending is not None
+            else grant.original_request or grant.request
+        )
+        now_ms = ctx.department.node.ledger_clock.now_ms()
+        partial = parse_partial_approval(
+            ctx.form, request, _allowed_terms(grant), ctx.translator, now_ms=now_ms
+        )
+        await approve_grant(ctx.department, ctx.token, grant_id.hex(), options, partial, version)
         return
     if decision == "renew":
-        wanted = _renewed(visit, known)
+        amendment = _build_renewal(ctx, grant)
 
-        def completed(first: GrantAmend | None) -> GrantAmend:
-            if first is None:
-                return wanted
-            from_ms = first.request.valid_from_ms
-            return replace(wanted, request=replace(wanted.request, valid_from_ms=from_ms))
+        def build_body(previous: GrantAmend | None) -> GrantAmend:
+            if previous is None:
+                return amendment
+            from_ms = previous.request.valid_from_ms
+            return replace(amendment, request=replace(amendment.request, valid_from_ms=from_ms))
 
-        await write(visit.service, visit.token, options, kind="grant.amend", body=completed)
+        await write(ctx.department, ctx.token, options, kind="grant.amend", body=build_body)
         return
-    check_texts([typed.get(decision, "")])
-    if too_long := visit.too_long(**{decision: SAID_MAX}):
-        raise faulty(too_long)
-    kind, body = _record(decision, grant_id, version, typed.get(decision, ""), visit.words)
-    await write(visit.service, visit.token, options, kind=kind, body=body)
+    validate_characters([form.get(decision, "")])
+    if length_errors := ctx.length_errors(**{decision: COMMENT_MAX}):
+        raise invalid_form(length_errors)
+    kind, body = _build_record(decision, grant_id, version, form.get(decision, ""), ctx.translator)
+    await write(ctx.department, ctx.token, options, kind=kind, body=body)
 
 
-def _renewed(visit: PageContext, known: Grant) -> GrantAmend:
-    """Ask for the same data until the day that was typed. Raises Problem."""
-    faults: dict[str, str] = {}
-    until_ms = end_typed(visit, faults)
-    if not faults and until_ms <= known.request.valid_until_ms:
-        day = visit.words.last_day(known.request.valid_until_ms)
-        faults["until"] = visit._(N_("It lasts until %(day)s already."), day=day)
-    if faults:
-        raise faulty(faults)
-    now_ms = visit.service.node.ledger_clock.now_ms()
-    request = replace(known.request, valid_from_ms=now_ms, valid_until_ms=until_ms)
-    return GrantAmend(known.grant_id, request)
+def _build_renewal(ctx: PageContext, grant: Grant) -> GrantAmend:
+    """Build an amendment that extends a grant to the submitted date. Raises Problem."""
+    field_errors: dict[str, str] = {}
+    until_ms = parse_end_date(ctx, field_errors)
+    if not field_errors and until_ms <= grant.request.valid_until_ms:
+        day = ctx.translator.format_last_day(grant.request.valid_until_ms)
+        field_errors["until"] = ctx._(N_("It lasts until %(day)s already."), day=day)
+    if field_errors:
+        raise invalid_form(field_errors)
+    now_ms = ctx.department.node.ledger_clock.now_ms()
+    request = replace(grant.request, valid_from_ms=now_ms, valid_until_ms=until_ms)
+    return GrantAmend(grant.grant_id, request)
 
 
-def _record(
-    decision: str, grant_id: bytes, version: int, said: str, words: Translator
+def _build_record(
+    decision: str, grant_id: bytes, version: int, comment: str, translator: Translator
 ) -> tuple[str, Format]:
-    """Return kind and body of the record of a decision. Raises Problem.
-
-    said: what was typed with it.
-    """
+    """Return the kind and body of the record for a decision. Raises Problem."""
     match decision:
         case "accept":
             return "grant.accept", GrantAccept(grant_id, version)
         case "confirm":
             return "emergency.confirm", EmergencyConfirm(grant_id)
         case "ask" | "answer" | "refuse" | "retract" | "justified" | "unjustified" | "revoke":
-            if not said:
-                raise faulty({decision: words(N_("Fill this in."))})
+            if not comment:
+                raise invalid_form({decision: translator(N_("Fill this in."))})
     if decision in ("ask", "answer", "refuse", "retract"):
-        return f"grant.{decision}", GrantReply(grant_id, said, version)
+        return f"grant.{decision}", GrantReply(grant_id, comment, version)
     if decision in ("justified", "unjustified"):
-        return "emergency.review", EmergencyReview(grant_id, decision, said)  # type: ignore[arg-type]
+        return "emergency.review", EmergencyReview(grant_id, decision, comment)  # type: ignore[arg-type]
     if decision == "revoke":
-        return "grant.revoke", GrantDecision(grant_id, said)
-    raise faulty({"decision": words(N_("Choose one of these."))})
+        return "grant.revoke", GrantDecision(grant_id, comment)
+    raise invalid_form({"decision": translator(N_("Choose one of these."))})
 
 
-def _shown(visit: PageContext, grant_id: bytes, refused: Problem | None) -> PageResponse:
-    """Show the request as it stands now. refused: why a decision was not signed."""
-    service = visit.service
-    own = service.author.department
-    now_ms = service.node.ledger_clock.now_ms()
-    with snapshot_of(service) as view:
-        known = grant(view, grant_id)
-        if known is None:
+def _render_request(ctx: PageContext, grant_id: bytes, problem: Problem | None) -> PageResponse:
+    """Render the grant's current state. `problem` is why a submitted decision failed."""
+    department = ctx.department
+    own_department = department.signer.department
+    now_ms = department.node.ledger_clock.now_ms()
+    with open_snapshot(department) as view:
+        grant = get_grant(view, grant_id)
+        if grant is None:
             raise Problem("not-found", f"there is no grant {grant_id.hex()}")
-        waits = turn(view, known, time_ms=now_ms)
-        late = waits is not None and waits.action == "review" and now_ms >= (waits.due_ms or 0)
-        mine = waits is not None and own in waits.departments
-        mine = mine or (late and not share_a_signer(view, own, known.consumer))
-        parties = known.consumer, known.request.provider
-        in_force = [
-            each
-            for each in visit.open_grants.between(view, *parties, now_ms=now_ms)
-            if ended(view, each, time_ms=now_ms) is None
+        awaited = get_next_action(view, grant, time_ms=now_ms)
+        is_review_overdue = (
+            awaited is not None and awaited.action == "review" and now_ms >= (awaited.due_ms or 0)
+        )
+        must_act = awaited is not None and own_department in awaited.departments
+        must_act = must_act or (
+            is_review_overdue and not have_common_signer(view, own_department, grant.consumer)
+        )
+        parties = grant.consumer, grant.request.provider
+        active_grants = [
+            other
+            for other in ctx.open_grants.between(view, *parties, now_ms=now_ms)
+            if check_grant_usable(view, other, time_ms=now_ms) is None
         ]
-        provides = known.request.provider == own
-        offered = dataset(view, known.asked.provider, known.asked.dataset)
-        has_subjects = offered is not None and offered.subject_field is not None
-        stands = own_standing(known, time_ms=now_ms) is None
-        rows = _rows(view, known, in_force)
-        drawn = max(ROWS_SHOWN, sum(row.now or row.then for row in rows))
-        values: dict[str, Any] = {
-            "known": known,
-            "asked": known.asked,
-            "title": title_of(view, known),
-            "turn": waits,
-            "less": _less(known),
-            "amounts": amounts(known.asked, _so_far(known), visit.words, has_subjects=has_subjects),
+        is_provider = grant.request.provider == own_department
+        published = get_dataset(view, grant.latest_request.provider, grant.latest_request.dataset)
+        has_subjects = published is not None and published.subject_field is not None
+        is_valid = check_grant_active(grant, time_ms=now_ms) is None
+        rows = _field_rows(view, grant, active_grants)
+        row_count = max(FIELD_ROWS_MAX, sum(row.readable_now or row.readable_after for row in rows))
+        context: dict[str, Any] = {
+            "grant": grant,
+            "request": grant.latest_request,
+            "title": grant_title(view, grant),
+            "awaited": awaited,
+            "narrowed_terms": _narrowed_terms(grant),
+            "limit_fields": limit_fields(
+                grant.latest_request,
+                _allowed_terms(grant),
+                ctx.translator,
+                has_subjects=has_subjects,
+            ),
             "has_subjects": has_subjects,
-            "co_approvers": () if offered is None else offered.offer.co_approvers,
-            "shown_from_ms": known.disclosed_from_ms,
-            "narrowed": any(visit.typed.get(name) for name in NAMES),
-            "unsent": "" if mine else _unsent(visit, ends=stands and provides),
-            "mine": mine,
-            "provides": provides,
-            "own": own,
+            "co_approvers": () if published is None else published.offer.co_approvers,
+            "disclosed_from_ms": grant.disclosed_from_ms,
+            "has_narrowing_input": any(ctx.form.get(name) for name in NARROWING_FIELDS),
+            "unsent": "" if must_act else _unsent_comment(ctx, can_revoke=is_valid and is_provider),
+            "must_act": must_act,
+            "is_provider": is_provider,
             "now_ms": now_ms,
-            "rows": rows[:drawn],
-            "rows_left": len(rows[drawn:]),
-            "also": [
-                (each, title_of(view, each)) for each in in_force if each.grant_id != known.grant_id
+            "rows": rows[:row_count],
+            "hidden_row_count": len(rows[row_count:]),
+            "other_grants": [
+                (other, grant_title(view, other))
+                for other in active_grants
+                if other.grant_id != grant.grant_id
             ],
-            "before": _before(service, view, known) if provides else None,
-            "acts": newest_acts(view, known, ACTS_SHOWN),
-            "name_of": visit.name_of,
-            "machines": MACHINES,
-            "refused": refused,
-            "once": visit.once(refused),
-            "standing": stands,
-            "reads": ended(view, known, time_ms=now_ms) is None,
+            "prior_usage": _prior_usage(department, view, grant) if is_provider else None,
+            "history": recent_history(view, grant, HISTORY_MAX),
+            "display_name": ctx.display_name,
+            "system_actors": SYSTEM_ACTORS,
+            "problem": problem,
+            "idempotency_key": ctx.idempotency_key(problem),
+            "is_valid": is_valid,
+            "is_readable": check_grant_usable(view, grant, time_ms=now_ms) is None,
         }
-    return visit.show("request.html", status=200 if refused is None else 409, **values)
+    return ctx.render("grant_request.html", status=200 if problem is None else 409, **context)
 
 
-def _less(known: Grant) -> tuple[GrantRequest, GrantRequest] | None:
-    """Return what was asked for, and what all approvals so far allow of it.
-
-    Returns None if that is all.
-    """
-    allowed, wanted = _so_far(known), known.wanted if known.pending is None else known.asked
-    return None if wanted in (None, allowed) else (wanted, allowed)
-
-
-def _so_far(known: Grant) -> GrantRequest:
-    """Return what all approvals so far allow, also if nobody else has to decide any more."""
-    if known.pending is None:
-        return known.request
-    return known.pending.allowed or known.asked
+def _narrowed_terms(grant: Grant) -> tuple[GrantRequest, GrantRequest] | None:
+    """Return the requested and the approved terms, or None if no approval has narrowed them."""
+    allowed, requested = (
+        _allowed_terms(grant),
+        grant.original_request if grant.pending is None else grant.latest_request,
+    )
+    return None if requested in (None, allowed) else (requested, allowed)
 
 
-def _unsent(visit: PageContext, *, ends: bool) -> str:
-    """Return the text that a person typed for a decision that the page does not offer any more.
-
-    ends: whether it offers to end the grant.
-    """
-    decision = str(visit.typed.get("decision", ""))
-    return "" if ends and decision == "revoke" else str(visit.typed.get(decision, "")).strip()
+def _allowed_terms(grant: Grant) -> GrantRequest:
+    """Return the terms that all approvals so far allow, whether or not a decision is pending."""
+    if grant.pending is None:
+        return grant.request
+    return grant.pending.allowed or grant.latest_request
 
 
-def _rows(view: StateView, known: Grant, in_force: Sequence[Grant]) -> list[Row]:
-    """Return the dataset's fields: those that the consumer reads now, or would read, first."""
-    asked = known.asked
-    offered = dataset(view, asked.provider, asked.dataset)
+def _unsent_comment(ctx: PageContext, *, can_revoke: bool) -> str:
+    """Return the comment submitted with a decision that the page no longer offers."""
+    decision = str(ctx.form.get("decision", ""))
+    return "" if can_revoke and decision == "revoke" else str(ctx.form.get(decision, "")).strip()
+
+
+def _field_rows(view: StateView, grant: Grant, active_grants: Sequence[Grant]) -> list[FieldRow]:
+    """Return the dataset's fields, starting with those that are granted or requested."""
+    request = grant.latest_request
+    published = get_dataset(view, request.provider, request.dataset)
     meanings: dict[str, str] = {}
-    if offered is not None:
-        described = parse_description(read_document(view.reader.get, offered.document))
-        meanings = {field.name: field.meaning for field in described.fields}
-    read = {
+    if published is not None:
+        description = parse_description(read_document(view.reader.get, published.document))
+        meanings = {field.name: field.meaning for field in description.fields}
+    readable = {
         name
-        for each in in_force
-        if each.request.dataset == asked.dataset
-        for name in each.request.fields
+        for other in active_grants
+        if other.request.dataset == request.dataset
+        for name in other.request.fields
     }
     # An approved amendment replaces the fields of its own grant.
-    others = {
+    readable_elsewhere = {
         name
-        for each in in_force
-        if each.request.dataset == asked.dataset and each.grant_id != known.grant_id
-        for name in each.request.fields
+        for other in active_grants
+        if other.request.dataset == request.dataset and other.grant_id != grant.grant_id
+        for name in other.request.fields
     }
     rows = [
-        Row(name, meaning, name in read, name in asked.fields or name in others)
+        FieldRow(
+            name, meaning, name in readable, name in request.fields or name in readable_elsewhere
+        )
         for name, meaning in meanings.items()
     ]
-    return sorted(rows, key=lambda row: not (row.now or row.then))
+    return sorted(rows, key=lambda row: not (row.readable_now or row.readable_after))
 
 
-def _before(service: Department, view: StateView, known: Grant) -> Before | None:
-    """Return the use of the newest grant of the same data that the consumer has used, or None."""
-    candidates = [known] if known.exchanges else []
-    place = place_of(held_list(known.consumer, known.request.provider, known.request.dataset))
-    prefix = store_keys.LIST_ITEM + place
+def _prior_usage(department: Department, view: StateView, grant: Grant) -> PriorUsage | None:
+    """Return the usage of the consumer's latest used grant on the same dataset, if any."""
+    candidates = [grant] if grant.exchanges else []
+    list_key = hash_key(
+        consumer_grants_list(grant.consumer, grant.request.provider, grant.request.dataset)
+    )
+    prefix = store_keys.LIST_ITEM + list_key
     for number, (_, grant_id) in enumerate(
         view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
     ):
-        if candidates or number == EARLIER_MAX + 1:
+        if candidates or number == EARLIER_GRANTS_MAX + 1:
             break
-        earlier = grant(view, grant_id)
+        earlier = get_grant(view, grant_id)
         if earlier is not None and earlier.exchanges:
             candidates.append(earlier)
     if not candidates:
         return None
     used = candidates[0]
-    asked, seen = _fields_asked(service, view, used)
-    unasked = tuple(name for name in used.request.fields if name not in asked) if seen else ()
-    return Before(used, unasked, seen)
+    requested, sample_size = _requested_fields(department, view, used)
+    unused_fields = (
+        tuple(name for name in used.request.fields if name not in requested) if sample_size else ()
+    )
+    return PriorUsage(used, unused_fields, sample_size)
 
 
-def _fields_asked(service: Department, view: StateView, known: Grant) -> tuple[set[str], int]:
-    """Return the fields that the newest exchanges under a grant asked for, and their number.
+def _requested_fields(
+    department: Department, view: StateView, grant: Grant
+) -> tuple[set[str], int]:
+    """Return the fields requested in a grant's latest exchanges, and the number of exchanges.
 
-    The vault of the provider's node has them. The ledger has only commitments.
+    The fields come from the provider's vault, because the ledger has only commitments.
     """
-    asked: set[str] = set()
-    seen = 0
-    prefix = store_keys.LIST_ITEM + place_of(receipts_list(known.grant_id))
+    requested: set[str] = set()
+    sample_size = 0
+    prefix = store_keys.LIST_ITEM + hash_key(receipts_list(grant.grant_id))
     lines = view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
-    items = chain.from_iterable(_items(view, line) for _, line in lines)
-    for item in islice(items, ASKED_BEFORE_MAX):
-        entry = service.vault.get(parse_item(item).exchange_id)
-        if entry is not None and entry.grant_id == known.grant_id:
-            asked.update(entry.fields)
-            seen += 1
-    return asked, seen
+    items = chain.from_iterable(_receipt_items(view, line) for _, line in lines)
+    for item in islice(items, SAMPLED_EXCHANGES_MAX):
+        entry = department.vault.get(parse_item(item).exchange_id)
+        if entry is not None and entry.grant_id == grant.grant_id:
+            requested.update(entry.fields)
+            sample_size += 1
+    return requested, sample_size
 
 
-def _items(view: StateView, line: bytes) -> Sequence[bytes]:
-    """Return the items of the record that an entry of a grant's list names, or none if they left
-    this node."""
-    place = find_record(view.reader.get, line[:32])
-    attached = place and view.reader.get(store_keys.attached_key(place.leaf_index))
+def _receipt_items(view: StateView, line: bytes) -> Sequence[bytes]:
+    """Return the items of the record in a receipt list entry, if this node has its attachment."""
+    location = find_record(view.reader.get, line[:32])
+    attached = location and view.reader.get(store_keys.attached_key(location.leaf_index))
     return parse_items(attached) if attached else ()
 
 
-PAGES = (WebPage("/console/requests/{grant_id}", _request, roles=("steward",)),)
+PAGES = (WebPage("/console/requests/{grant_id}", _handle_request, roles=("steward",)),)

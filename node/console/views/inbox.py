@@ -1,79 +1,93 @@
-"""The page *Waiting for you*: decisions by deadline, questions, own requests, what ends soon."""
+"""The steward's inbox: pending decisions, inquiries, outgoing requests and expiring grants."""
 
 from typing import NamedTuple
 
 from contracts.calendars import DAY_MS
-from contracts.grants import Grant, NextAction, ended, turn
-from ledger.quotas import shared
+from contracts.grants import Grant, NextAction, check_grant_usable, get_next_action
+from ledger.quotas import select_fairly
 from node.console.i18n import N_
 from node.console.page_context import PageContext, PageResponse, WebPage
-from node.console.views.grant_history import HistoryEntry, newest_acts, title_of
-from node.http.pagination import snapshot_of
-from node.privacy.inquiries import ANSWER_MS, TOPIC
+from node.console.views.grant_history import HistoryEntry, grant_title, recent_history
+from node.http.pagination import open_snapshot
+from node.privacy.inquiries import REPLY_DEADLINE_MS, TOPIC
 from node.storage.leveldb import StateView
 
 SHOWN_MAX = 50
-"""Limit of the rows of each list."""
+"""Most rows in each list."""
 
-SOON_MS = 30 * DAY_MS
-"""A grant that ends within this time ends soon."""
+EXPIRING_MS = 30 * DAY_MS
+"""A grant is listed as expiring this long before its end."""
 
 
-class WaitingGrant(NamedTuple):
-    """A grant that waits for somebody. last: the newest act on it."""
+class InboxItem(NamedTuple):
+    """A grant that awaits an action, with the latest entry of its history."""
 
     grant: Grant
     title: str
-    turn: NextAction
-    last: HistoryEntry
+    awaited: NextAction
+    last_entry: HistoryEntry
 
 
-def _waiting(visit: PageContext) -> PageResponse:
-    """List what this department has to do, what others do for it, and what ends soon."""
-    own = visit.service.author.department
-    now_ms = visit.service.node.ledger_clock.now_ms()
-    mine: list[tuple[Grant, NextAction]] = []
-    others: list[tuple[Grant, NextAction]] = []
-    ending: list[Grant] = []
-    with snapshot_of(visit.service) as view:
-        for known in visit.open_grants.of(view, own, now_ms=now_ms, until_ms=now_ms + SOON_MS):
-            found = turn(view, known, time_ms=now_ms)
-            if found is not None and own in found.departments:
-                mine.append((known, found))
-            elif found is not None and known.consumer == own:
-                others.append((known, found))
-            is_soon = known.request.valid_until_ms < now_ms + SOON_MS
-            if is_soon and ended(view, known, time_ms=now_ms) is None:
-                ending.append(known)
-        mine.sort(key=_by_deadline)
-        others.sort(key=_by_deadline)
-        ending.sort(key=lambda known: (known.request.valid_until_ms, known.grant_id))
-        asked = visit.questions.to(view, own)
-        questions = [each for each in asked if each.asked.topic != TOPIC]
-        persons = [each for each in reversed(asked) if each.asked.topic == TOPIC]
-        return visit.show(
-            "waiting.html",
-            questions=shared(questions, SHOWN_MAX, owner_of=lambda each: each.act.department),
-            persons=[(each, each.act.time_ms + ANSWER_MS) for each in persons[:SHOWN_MAX]],
-            waiting=[
-                _described(view, *each)
-                for each in shared(mine, SHOWN_MAX, owner_of=lambda each: each[0].consumer)
+def _show_inbox(ctx: PageContext) -> PageResponse:
+    """List what awaits this department, what it awaits from others, and what expires soon."""
+    own_department = ctx.department.signer.department
+    now_ms = ctx.department.node.ledger_clock.now_ms()
+    incoming: list[tuple[Grant, NextAction]] = []
+    outgoing: list[tuple[Grant, NextAction]] = []
+    expiring: list[Grant] = []
+    with open_snapshot(ctx.department) as view:
+        for grant in ctx.open_grants.for_department(
+            view, own_department, now_ms=now_ms, until_ms=now_ms + EXPIRING_MS
+        ):
+            awaited = get_next_action(view, grant, time_ms=now_ms)
+            if awaited is not None and own_department in awaited.departments:
+                incoming.append((grant, awaited))
+            elif awaited is not None and grant.consumer == own_department:
+                outgoing.append((grant, awaited))
+            is_expiring = grant.request.valid_until_ms < now_ms + EXPIRING_MS
+            if is_expiring and check_grant_usable(view, grant, time_ms=now_ms) is None:
+                expiring.append(grant)
+        incoming.sort(key=_by_deadline)
+        outgoing.sort(key=_by_deadline)
+        expiring.sort(key=lambda grant: (grant.request.valid_until_ms, grant.grant_id))
+        unanswered = ctx.inquiries.unanswered(view, own_department)
+        inquiries = [item for item in unanswered if item.body.topic != TOPIC]
+        subject_inquiries = [item for item in reversed(unanswered) if item.body.topic == TOPIC]
+        return ctx.render(
+            "inbox.html",
+            inquiries=select_fairly(
+                inquiries, SHOWN_MAX, owner_of=lambda item: item.event.department
+            ),
+            subject_inquiries=[
+                (item, item.event.time_ms + REPLY_DEADLINE_MS)
+                for item in subject_inquiries[:SHOWN_MAX]
             ],
-            others=[_described(view, *each) for each in others[:SHOWN_MAX]],
-            ending=[(known, title_of(view, known)) for known in ending[:SHOWN_MAX]],
-            counts={"waiting": len(mine), "others": len(others), "ending": len(ending)},
-            own=own,
+            incoming=[
+                _build_item(view, *item)
+                for item in select_fairly(
+                    incoming, SHOWN_MAX, owner_of=lambda item: item[0].consumer
+                )
+            ],
+            outgoing=[_build_item(view, *item) for item in outgoing[:SHOWN_MAX]],
+            expiring=[(grant, grant_title(view, grant)) for grant in expiring[:SHOWN_MAX]],
+            counts={
+                "incoming": len(incoming),
+                "outgoing": len(outgoing),
+                "expiring": len(expiring),
+            },
             now_ms=now_ms,
         )
 
 
-def _by_deadline(each: tuple[Grant, NextAction]) -> tuple[int, bytes]:
-    """Return the order of a row: questions to answer have no deadline, and others wait for them."""
-    return each[1].due_ms or 0, each[0].grant_id
+def _by_deadline(item: tuple[Grant, NextAction]) -> tuple[int, bytes]:
+    """Return the sort key. Questions have no deadline but block others, so they come first."""
+    return item[1].due_ms or 0, item[0].grant_id
 
 
-def _described(view: StateView, known: Grant, found: NextAction) -> WaitingGrant:
-    return WaitingGrant(known, title_of(view, known), found, newest_acts(view, known, 1)[0])
+def _build_item(view: StateView, grant: Grant, awaited: NextAction) -> InboxItem:
+    return InboxItem(grant, grant_title(view, grant), awaited, recent_history(view, grant, 1)[0])
 
 
-PAGES = (WebPage("/console/waiting", _waiting, roles=("steward",), menu=N_("Waiting for you")),)
+PAGES = (
+    WebPage("/console/inbox", _show_inbox, roles=("steward",), menu_label=N_("Waiting for you")),
+)

@@ -1,11 +1,11 @@
-"""`/my-data`: a person sees who used their data, her browser checks the list, and she asks why.
+"""The "My data" pages: a data subject's access log, verified in the browser, and inquiries.
 
-She signs in at an issuer that the ledger names for this department's portal. Her ID token goes to
-the offices, which check it themselves (`node.http.routes.my_data`, `node.privacy.inquiries`). Their
-answers stay in this node's memory until the token counts no more, and nowhere else.
+The data subject signs in at an issuer that the ledger lists for this department's portal. The ID
+token is forwarded to the departments, which validate it themselves (`node.http.routes.my_data`,
+`node.privacy.inquiries`). Their responses are held only in memory, until the sign-in expires.
 
-A browser has one person at a time. Addresses and forms below the list name the sign-in that they
-are from. So a window that somebody else left open shows nothing of the next person.
+A browser has one session at a time. URLs and forms below the main page identify their session, so
+a window that one user left open shows nothing about the next user.
 """
 
 import asyncio
@@ -20,488 +20,541 @@ from anyio.to_thread import run_sync
 from cachetools import LRUCache
 
 from contracts.calendars import DAY_MS
-from contracts.catalogue import Description, dataset, parse_description
-from contracts.inquiries import QuestionAsk
-from contracts.issuers import issuers
+from contracts.catalogue import Description, get_dataset, parse_description
+from contracts.inquiries import InquiryOpen
+from contracts.issuers import get_issuers
 from ledger.quotas import FairEvictionIndex
 from ledger.store_keys import read_document
 from node.console import csrf
-from node.console.inquiry_cache import KnownQuestions
+from node.console.inquiry_cache import InquiryCache
 from node.console.login import is_secure
-from node.console.oidc import ClientRegistration, OpenIdClient, issuer_of
-from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage, written
+from node.console.oidc import ClientRegistration, OpenIdClient, pending_issuer
+from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage, required_text
 from node.console.sessions import CookieSigner
 from node.console.views.city import iso_day
 from node.credentials.tokens import Token
 from node.errors import LocalizedText
-from node.http.pagination import snapshot_of
+from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.http.routes import my_data
-from node.http.schemas.my_data import AccessLogRequest, ListedUseView, PersonsUsesView
+from node.http.schemas.my_data import AccessLogEntry, AccessLogRequest, AccessLogView
 from node.http.submit import WriteOptions, write
 from node.peers.rpc import PeerUnavailable, RpcError
-from node.privacy.id_token import SIGN_IN_MS
+from node.privacy.id_token import SIGN_IN_AGE_MS_MAX
 from node.privacy.inquiries import (
-    ANSWER_MS,
-    QUESTIONS_MAX,
-    TEXT_MAX,
+    INQUIRIES_MAX,
+    REPLY_DEADLINE_MS,
+    TEXT_LENGTH_MAX,
     TOPIC,
-    AskedQuestion,
-    PersonsQuestion,
+    InquiryThread,
+    SubjectInquiry,
 )
 from node.tasks.department import Department
 
 HOME = "/my-data"
-COOKIE = "concordat-my-data"
+SESSION_COOKIE = "concordat-my-data"
 
 MAX_AGE_S = 60
-"""How long ago a person may have signed in at the issuer. So most of SIGN_IN_MS is left to her."""
+"""Maximum age of the authentication at the issuer, so that most of the sign-in's validity remains.
+"""
 
 CLIENTS_MAX = 100
-"""Limit of cached OpenID Connect clients. The ledger names few issuers at a time."""
+"""Most cached OpenID Connect clients. The ledger lists only a few issuers at a time."""
 
-LISTS_MAX = 5_000
-LISTS_BYTES_MAX = 256 * 1024 * 1024
-"""Limits of the lists in memory."""
+SESSIONS_MAX = 5_000
+SESSIONS_BYTES_MAX = 256 * 1024 * 1024
+"""Limits on the sessions in memory and on the total size of their access logs."""
 
 YEAR_DAYS = 365
 
-NEWEST = 5
-"""Uses of an office that stand on the page. The others are folded below them."""
+EXPANDED_MAX = 5
+"""Entries shown per department. Older ones are collapsed."""
 
-FORMAT = '{"format":"concordat/uses/1",'
-"""Beginning of the file that a person takes away. `client/browser/uses.js` checks it."""
+FILE_PREFIX = '{"format":"concordat/uses/1",'
+"""Start of the downloadable access log file, which `client/browser/uses.js` verifies."""
 
 Result = TypeVar("Result")
 
 
 @dataclass(slots=True)
-class HeldList:
-    """The list of a person who is signed in.
+class SubjectSession:
+    """A data subject's session and access log.
 
-    key: in her cookie. mark: in addresses, no secret. csrf_token: in her forms.
-    name: hers, as the issuer says. issuer: its URL. by: stands for her, as in `VerifiedSubject`.
-    until_ms: until when her sign-in counts. file: the answer of the offices, JSON. questions: hers,
-    by office. sent: questions by the form from which they came, so that each counts once. asking:
-    the task that asks the offices.
+    Attributes:
+        name: Display name from the ID token.
+        issuer: URL of the issuer.
+        owner: Identifies the signed-in user, as in `VerifiedSubject`.
+        until_ms: When the sign-in expires.
+        file: The departments' combined responses, as JSON.
+        fetch_task: The task that queries the departments.
+        key: Secret session key, stored in the cookie.
+        url_tag: Identifies the session in URLs. Not secret.
+        inquiries: The data subject's inquiries, by department.
+        submitted: Inquiries by idempotency key, so that a resubmission sends the same one.
     """
 
     name: str
     issuer: str
-    sign_in: str
-    by: str
+    id_token: str
+    owner: str
     until_ms: int
     file: bytes = b""
-    asking: asyncio.Task[None] | None = None
+    fetch_task: asyncio.Task[None] | None = None
     key: str = field(default_factory=lambda: secrets.token_urlsafe(32))
-    mark: str = field(default_factory=lambda: secrets.token_hex(4))
+    url_tag: str = field(default_factory=lambda: secrets.token_hex(4))
     csrf_token: str = field(default_factory=lambda: secrets.token_urlsafe(16))
-    questions: dict[str, Sequence[AskedQuestion]] = field(default_factory=dict)
-    sent: dict[str, PersonsQuestion] = field(default_factory=dict)
+    inquiries: dict[str, Sequence[InquiryThread]] = field(default_factory=dict)
+    submitted: dict[str, SubjectInquiry] = field(default_factory=dict)
 
     @property
-    def view(self) -> PersonsUsesView:
-        """The answer of the offices."""
-        return PersonsUsesView.model_validate_json(self.file)
+    def access_log(self) -> AccessLogView:
+        """The parsed access log."""
+        return AccessLogView.model_validate_json(self.file)
 
 
-class Lists:
-    """The lists that this node holds, and the sign-in for them.
+class SubjectSessions:
+    """The data subjects' sessions at this node, and their OpenID Connect clients."""
 
-    signer: signs cookies. questions: on the ledger.
-    """
-
-    def __init__(self, signer: CookieSigner, questions: KnownQuestions) -> None:
-        """Begin without lists."""
+    def __init__(self, signer: CookieSigner, inquiries: InquiryCache) -> None:
+        """Create an empty store."""
         self.signer = signer
-        self.questions = questions
-        self._held: dict[str, HeldList] = {}
-        self._shares: FairEvictionIndex[str, str] = FairEvictionIndex(
-            count_max=LISTS_MAX, size_max=LISTS_BYTES_MAX
+        self.inquiries = inquiries
+        self._sessions: dict[str, SubjectSession] = {}
+        self._quotas: FairEvictionIndex[str, str] = FairEvictionIndex(
+            count_max=SESSIONS_MAX, size_max=SESSIONS_BYTES_MAX
         )
         self._clients: LRUCache[ClientRegistration, OpenIdClient] = LRUCache(CLIENTS_MAX)
         self._clients_lock = Lock()
 
-    def client(self, known: ClientRegistration) -> OpenIdClient:
-        """Return this portal at an issuer."""
+    def client(self, registration: ClientRegistration) -> OpenIdClient:
+        """Return the cached client for a registration."""
         with self._clients_lock:
-            if known not in self._clients:
-                self._clients[known] = OpenIdClient(known, self.signer)
-            return self._clients[known]
+            if registration not in self._clients:
+                self._clients[registration] = OpenIdClient(registration, self.signer)
+            return self._clients[registration]
 
-    def keep(self, held: HeldList) -> None:
-        """Keep a list, in place of the person's oldest if she has many. Raises Problem if there is
-        no room."""
-        self._held[held.key] = held
-        for key in self._shares.add(held.key, held.by, len(held.file)):
-            self._held.pop(key, None)
-        if held.key not in self._held:
-            raise Problem("busy", "many people look at their data now", retry_after_ms=60_000)
+    def add(self, session: SubjectSession) -> None:
+        """Store a session, evicting the user's oldest if they have many. Raises Problem if full."""
+        self._sessions[session.key] = session
+        for key in self._quotas.add(session.key, session.owner, len(session.file)):
+            self._sessions.pop(key, None)
+        if session.key not in self._sessions:
+            raise Problem(
+                "busy", "too many users are viewing their data at the moment", retry_after_ms=60_000
+            )
 
-    def find(self, key: str, now_ms: int) -> HeldList | None:
-        """Return the list of a cookie, or None if it has ended."""
-        held = self._held.get(key)
-        return held if held is not None and held.until_ms > now_ms else None
+    def find(self, key: str, now_ms: int) -> SubjectSession | None:
+        """Return the session with a key, or None if it has ended."""
+        session = self._sessions.get(key)
+        return session if session is not None and session.until_ms > now_ms else None
 
-    def end(self, key: str) -> None:
-        """Forget the list of a cookie, if it is there."""
-        self._shares.remove(key)
-        self._held.pop(key, None)
-
-
-def _lists(visit: PageContext) -> Lists:
-    lists: Lists = visit.request.app.lists
-    return lists
+    def remove(self, key: str) -> None:
+        """Remove a session, if it exists."""
+        self._quotas.remove(key)
+        self._sessions.pop(key, None)
 
 
-async def _in_thread(visit: PageContext, work: Callable[..., Result], *arguments: Any) -> Result:
-    """Call a function in one of the few threads for people without a session of the department."""
-    found: Result = await visit.request.app.in_thread(visit, work, *arguments)
-    return found
+def _get_sessions(ctx: PageContext) -> SubjectSessions:
+    sessions: SubjectSessions = ctx.request.app.subject_sessions
+    return sessions
 
 
-def _held(visit: PageContext) -> HeldList | None:
-    """Return the list of the person who is signed in here, or None."""
-    now_ms = visit.service.node.clock.now_ms()
-    return _lists(visit).find(visit.request.cookies.get(COOKIE, ""), now_ms)
+async def _in_thread(ctx: PageContext, function: Callable[..., Result], *arguments: Any) -> Result:
+    """Run a function in one of the few worker threads for requests without a console session."""
+    result: Result = await ctx.request.app.run_in_thread(ctx, function, *arguments)
+    return result
 
 
-def _cookie(visit: PageContext, value: str, seconds: int) -> tuple[str, str]:
-    address = visit.service.node.config.console.address
-    more = "; Secure" if address.startswith("https://") or is_secure(visit.request) else ""
-    said = f"{COOKIE}={value}; Path={HOME}; HttpOnly; SameSite=Strict; Max-Age={seconds}"
-    return "Set-Cookie", said + more
+def _current_session(ctx: PageContext) -> SubjectSession | None:
+    """Return the session of the request's cookie, or None."""
+    now_ms = ctx.department.node.clock.now_ms()
+    return _get_sessions(ctx).find(ctx.request.cookies.get(SESSION_COOKIE, ""), now_ms)
+
+
+def _cookie_header(ctx: PageContext, value: str, max_age_s: int) -> tuple[str, str]:
+    url = ctx.department.node.config.console.public_url
+    secure_flag = "; Secure" if url.startswith("https://") or is_secure(ctx.request) else ""
+    header = (
+        f"{SESSION_COOKIE}={value}; Path={HOME}; HttpOnly; SameSite=Strict; Max-Age={max_age_s}"
+    )
+    return "Set-Cookie", header + secure_flag
 
 
 # Sign-in
 
 
-def _issuers(service: Department) -> list[ClientRegistration]:
-    """Return this department's portal at each issuer that the ledger names for it."""
-    config = service.node.config
+def _registrations(department: Department) -> list[ClientRegistration]:
+    """Return this portal's registration at each issuer that the ledger lists for it."""
+    config = department.node.config
     secret = config.console.my_data_secret_file
     return [
         ClientRegistration(
-            issuer=known.url,
+            issuer=issuer.url,
             client_id=portal.client_id,
             secret_file=config.base / secret if secret else None,
             scope="openid profile",
-            address=config.console.address,
+            base_url=config.console.public_url,
             home=HOME,
             max_age_s=MAX_AGE_S,
         )
-        for known in issuers(service.node.view())
-        for portal in known.portals
-        if portal.department == service.author.department and config.console.address
+        for issuer in get_issuers(department.node.view())
+        for portal in issuer.portals
+        if portal.department == department.signer.department and config.console.public_url
     ]
 
 
-def _client(visit: PageContext, issuer: str) -> OpenIdClient:
-    for known in _issuers(visit.service):
-        if issuer in ("", known.issuer):
-            return _lists(visit).client(known)
+def _get_client(ctx: PageContext, issuer: str) -> OpenIdClient:
+    for registration in _registrations(ctx.department):
+        if issuer in ("", registration.issuer):
+            return _get_sessions(ctx).client(registration)
     raise Problem("not-found", LocalizedText("nobody can sign in here to see the uses of her data"))
 
 
 @contextlib.contextmanager
-def _for_people() -> Iterator[None]:
-    """Say in words for people of the city that a sign-in did not work."""
+def _citizen_errors() -> Iterator[None]:
+    """Convert sign-in problems to the kind whose message is written for citizens."""
     try:
         yield
     except Problem as problem:
-        if problem.kind not in ("provider-failed", "sign-in-failed", "sign-in-refused"):
+        if problem.kind not in ("identity-provider-failed", "sign-in-failed", "sign-in-refused"):
             raise
-        raise Problem("own-sign-in-failed", problem.detail, code=problem.code) from None
+        raise Problem("citizen-sign-in-failed", problem.detail, code=problem.code) from None
 
 
-async def _leave(visit: PageContext) -> PageResponse:
-    """Send the person to her issuer."""
-    client = _client(visit, visit.query.get("issuer", ""))
-    with _for_people():
-        address, state = await client.begin(HOME)
-    return PageResponse(address=address, status=303, headers=(client.state_cookie(state),))
+async def _start_oidc(ctx: PageContext) -> PageResponse:
+    """Redirect to the issuer."""
+    client = _get_client(ctx, ctx.query.get("issuer", ""))
+    with _citizen_errors():
+        url, state = await client.start_sign_in(HOME)
+    return PageResponse(location=url, status=303, headers=(client.state_cookie_header(state),))
 
 
-async def _return(visit: PageContext) -> PageResponse:
-    """Begin to ask the offices for a person who comes back from her issuer."""
-    lists = _lists(visit)
-    client = _client(visit, issuer_of(visit.request, lists.signer) or "unknown")
-    with _for_people():
-        found = await client.returned(visit.request)
-        person = my_data.person_of(visit.service, found.token)
-    name = str(found.claims.get("name") or "")[:100]
-    held = HeldList(name, found.claims["iss"], found.token, person.by, person.ends_ms)
-    lists.keep(held)
-    left_s = (held.until_ms - visit.service.node.clock.now_ms()) / 1000
-    asyncio.get_running_loop().call_later(left_s, lists.end, held.key)
-    held.asking = asyncio.create_task(_fetch(visit.service, lists, held))
-    headers = (_cookie(visit, held.key, SIGN_IN_MS // 1000), client.state_cookie(""))
-    # The cookie is for requests from this site alone, and this one came from another.
-    return PageResponse("opening.html", {"address": HOME, "query": ""}, headers=headers)
-
-
-async def _fetch(service: Department, lists: Lists, held: HeldList) -> None:
-    """Ask the offices for a person's list, and for their answers to her. Raises Problem."""
-    clock = service.node.clock
-    shown = await my_data.uses(
-        service, _portal(clock.now_ms()), AccessLogRequest(sign_in=held.sign_in)
+async def _oidc_callback(ctx: PageContext) -> PageResponse:
+    """Handle the OpenID Connect callback, and start fetching the access log."""
+    sessions = _get_sessions(ctx)
+    client = _get_client(ctx, pending_issuer(ctx.request, sessions.signer) or "unknown")
+    with _citizen_errors():
+        tokens = await client.handle_callback(ctx.request)
+        subject = my_data.authenticate_person(ctx.department, tokens.id_token)
+    name = str(tokens.claims.get("name") or "")[:100]
+    session = SubjectSession(
+        name, tokens.claims["iss"], tokens.id_token, subject.principal, subject.expires_ms
     )
-    held.file = (FORMAT + shown.model_dump_json()[1:]).encode()
-    await _hear(service, held, await run_sync(_asked, service, lists.questions))
-    if lists.find(held.key, clock.now_ms()) is held:  # else she has signed out meanwhile
-        lists.keep(held)
+    sessions.add(session)
+    remaining_s = (session.until_ms - ctx.department.node.clock.now_ms()) / 1000
+    asyncio.get_running_loop().call_later(remaining_s, sessions.remove, session.key)
+    session.fetch_task = asyncio.create_task(_fetch_access_log(ctx.department, sessions, session))
+    headers = (
+        _cookie_header(ctx, session.key, SIGN_IN_AGE_MS_MAX // 1000),
+        client.state_cookie_header(""),
+    )
+    # The cookie is SameSite=Strict and this request is cross-site, so redirect from a page.
+    return PageResponse("redirect.html", {"url": HOME, "query": ""}, headers=headers)
 
 
-def _portal(now_ms: int) -> Token:
-    return Token("my-data", "portal", "", now_ms + SIGN_IN_MS)
+async def _fetch_access_log(
+    department: Department, sessions: SubjectSessions, session: SubjectSession
+) -> None:
+    """Fetch the access log and the replies to inquiries from the departments. Raises Problem."""
+    clock = department.node.clock
+    access_log = await my_data.get_access_log(
+        department, _portal_token(clock.now_ms()), AccessLogRequest(sign_in=session.id_token)
+    )
+    session.file = (FILE_PREFIX + access_log.model_dump_json()[1:]).encode()
+    await _fetch_replies(
+        department, session, await run_sync(_inquiry_recipients, department, sessions.inquiries)
+    )
+    if sessions.find(session.key, clock.now_ms()) is session:  # unless signed out meanwhile
+        sessions.add(session)
 
 
-def _sign_out(visit: PageContext) -> PageResponse:
-    """End the list here, and the sign-in at the issuer: the next person may sit at this browser."""
-    held = _held(visit)
-    if held is None or not _is_from(visit, held):
-        return visit.go(HOME)
-    _lists(visit).end(held.key)
-    gone = (_cookie(visit, "", 0), ("Clear-Site-Data", '"cache"'))
-    there = None
-    with contextlib.suppress(Problem):  # ballots may have ended the issuer
-        there = _client(visit, held.issuer).sign_out_address()
-    if there is None:
-        return PageResponse(address=HOME, status=303, headers=gone)
-    return PageResponse("opening.html", {"address": there, "query": ""}, headers=gone)
+def _portal_token(now_ms: int) -> Token:
+    return Token("my-data", "portal", "", now_ms + SIGN_IN_AGE_MS_MAX)
 
 
-def _is_from(visit: PageContext, held: HeldList) -> bool:
-    """Return True if a form is from this person's page."""
-    return visit.sent and csrf.has_valid_token(visit.typed, held.csrf_token)
+def _sign_out(ctx: PageContext) -> PageResponse:
+    """End the session here and at the issuer, because the browser may be shared."""
+    session = _current_session(ctx)
+    if session is None or not _has_valid_csrf_token(ctx, session):
+        return ctx.redirect(HOME)
+    _get_sessions(ctx).remove(session.key)
+    headers = (_cookie_header(ctx, "", 0), ("Clear-Site-Data", '"cache"'))
+    logout_url = None
+    with contextlib.suppress(Problem):  # a governance vote may have removed the issuer
+        logout_url = _get_client(ctx, session.issuer).sign_out_url()
+    if logout_url is None:
+        return PageResponse(location=HOME, status=303, headers=headers)
+    return PageResponse("redirect.html", {"url": logout_url, "query": ""}, headers=headers)
 
 
-# The list
+def _has_valid_csrf_token(ctx: PageContext, session: SubjectSession) -> bool:
+    """Return whether a form was submitted with this session's CSRF token."""
+    return ctx.submitted and csrf.has_valid_token(ctx.form, session.csrf_token)
 
 
-class ShownUse(NamedTuple):
-    """One use, or a day's. number: in the whole list. fields: in the words of the dataset."""
+# The access log
+
+
+class AccessRow(NamedTuple):
+    """An access log entry, which may combine one day's accesses.
+
+    Attributes:
+        number: Index in the whole access log.
+        fields: Descriptions of the fields that were read.
+    """
 
     number: int
-    use: ListedUseView
+    access: AccessLogEntry
     fields: list[str]
 
 
-class ShownOffice(NamedTuple):
-    """An office that used the data. times: how often. year: where they stand in the last year, as a
-    path of SVG."""
+class ConsumerSection(NamedTuple):
+    """The accesses by one consumer.
+
+    Attributes:
+        access_count: Total number of accesses.
+        year_path: SVG path that marks them on a timeline of the last year.
+    """
 
     name: str
-    times: int
-    year: str
-    uses: list[ShownUse]
+    access_count: int
+    year_path: str
+    rows: list[AccessRow]
 
 
-async def _page(visit: PageContext) -> PageResponse:
-    held = await _answered(visit)
-    if held is None:
-        return await _ended(visit, status=200)
-    return await _in_thread(visit, _listed, visit, held)
+async def _show_access_log(ctx: PageContext) -> PageResponse:
+    session = await _await_session(ctx)
+    if session is None:
+        return await _render_sign_in(ctx, status=200)
+    return await _in_thread(ctx, _render_access_log, ctx, session)
 
 
-async def _answered(visit: PageContext) -> HeldList | None:
-    """Return the person's list once the offices have answered. Raises Problem if they cannot."""
-    held = _held(visit)
-    if held is not None and held.asking is not None:
+async def _await_session(ctx: PageContext) -> SubjectSession | None:
+    """Return the session once its access log has been fetched. Raises Problem if that failed."""
+    session = _current_session(ctx)
+    if session is not None and session.fetch_task is not None:
         try:
-            await asyncio.shield(held.asking)
+            await asyncio.shield(session.fetch_task)
         except Exception:
-            _lists(visit).end(held.key)
+            _get_sessions(ctx).remove(session.key)
             raise
-    return _held(visit)  # she may have signed out meanwhile
+    return _current_session(ctx)  # the user may have signed out meanwhile
 
 
-def _listed(visit: PageContext, held: HeldList) -> PageResponse:
-    """Show the list, by office. Blocks."""
-    view, now_ms = held.view, visit.service.node.clock.now_ms()
-    by_office: dict[str, list[ShownUse]] = {}
-    for shown in _in_words(visit.service, view.uses):
-        if shown.use.kind == "use":
-            by_office.setdefault(shown.use.consumer, []).append(shown)
-    indexes = [each.index for each in view.offices if each.index is not None]
-    looks = [each for each in view.uses if each.kind == "look"]
-    looked: dict[str, int] = {}  # each look is a use of each office's data
-    for each in looks:
-        day = visit.words.date(each.time_ms)
-        looked[day] = max(looked.get(day, 0), each.count)
-    return visit.show(
-        "my-data.html",
-        held=held,
-        person=view.person,
-        offices=[
-            ShownOffice(name, sum(each.use.count for each in uses), _year(uses, now_ms), uses)
-            for name, uses in by_office.items()
+def _render_access_log(ctx: PageContext, session: SubjectSession) -> PageResponse:
+    """Render the access log, grouped by consumer. Blocks."""
+    access_log, now_ms = session.access_log, ctx.department.node.clock.now_ms()
+    by_consumer: dict[str, list[AccessRow]] = {}
+    for row in _describe_fields(ctx.department, access_log.entries):
+        if row.access.kind == "exchange":
+            by_consumer.setdefault(row.access.consumer, []).append(row)
+    indexes = [item.index for item in access_log.providers if item.index is not None]
+    own_views = [item for item in access_log.entries if item.kind == "lookup"]
+    views_by_day: dict[str, int] = {}  # a view appears in every provider's log, so take the maximum
+    for item in own_views:
+        day = ctx.translator.format_date(item.time_ms)
+        views_by_day[day] = max(views_by_day.get(day, 0), item.count)
+    return ctx.render(
+        "my_data.html",
+        subject_session=session,
+        person=access_log.person,
+        consumers=[
+            ConsumerSection(
+                name,
+                sum(item.access.count for item in rows),
+                _year_path(rows, now_ms),
+                rows,
+            )
+            for name, rows in by_consumer.items()
         ],
-        providers=view.offices,
-        missing=[each for each in view.offices if each.missing and not each.index],
-        late=[each for each in view.offices if each.missing and each.index],
-        disputed=[each for each in view.offices if each.index and each.index.disputed_by],
-        more=view.more,
-        looks=looked,
-        look_receipts=" ".join(one.record_id[:16] for each in looks for one in each.receipts),
-        complete_ms=min((each.until_ms for each in indexes), default=None),
-        questions=sorted(
-            ((office, each) for office, asked in held.questions.items() for each in asked),
-            key=lambda one: -one[1].question.asked_ms,
+        providers=access_log.providers,
+        missing=[item for item in access_log.providers if item.missing and not item.index],
+        late=[item for item in access_log.providers if item.missing and item.index],
+        disputed=[item for item in access_log.providers if item.index and item.index.disputed_by],
+        has_more=access_log.has_more,
+        own_views=views_by_day,
+        own_view_receipts=" ".join(
+            entry.record_id[:16] for item in own_views for entry in item.receipts
         ),
-        answer_ms=ANSWER_MS,
-        newest_count=NEWEST,
+        complete_ms=min((item.until_ms for item in indexes), default=None),
+        inquiries=sorted(
+            (
+                (recipient, item)
+                for recipient, inquiries in session.inquiries.items()
+                for item in inquiries
+            ),
+            key=lambda entry: -entry[1].inquiry.asked_ms,
+        ),
+        reply_period_ms=REPLY_DEADLINE_MS,
+        expanded_max=EXPANDED_MAX,
     )
 
 
-def _in_words(service: Department, uses: Sequence[ListedUseView]) -> list[ShownUse]:
-    """Say in the words of each dataset what was read. Blocks.
+def _describe_fields(department: Department, accesses: Sequence[AccessLogEntry]) -> list[AccessRow]:
+    """Replace field names with their descriptions from the dataset. Blocks.
 
-    The office had to know the person's number before. So it is named only if it read nothing else.
+    The consumer already knew the subject's identifier, so it is listed only if nothing else was
+    read.
     """
-    described: dict[tuple[str, str], Description] = {}
-    with snapshot_of(service) as view:
-        for name in {(each.provider, each.dataset) for each in uses}:
-            known = dataset(view, *name)
-            assert known is not None, "a use has its dataset"
-            described[name] = parse_description(read_document(view.reader.get, known.document))
-    found = []
-    for number, each in enumerate(uses):
-        about, asked = described[each.provider, each.dataset], each.fields or []
-        words = {known.name: known.meaning or known.name for known in about.fields}
-        others = [name for name in asked if name != about.subject_field]
-        found.append(ShownUse(number, each, [words.get(name, name) for name in others or asked]))
-    return found
+    descriptions: dict[tuple[str, str], Description] = {}
+    with open_snapshot(department) as view:
+        for name in {(access.provider, access.dataset) for access in accesses}:
+            entry = get_dataset(view, *name)
+            assert entry is not None, "every access log entry refers to a dataset"
+            descriptions[name] = parse_description(read_document(view.reader.get, entry.document))
+    rows = []
+    for number, access in enumerate(accesses):
+        description, requested = descriptions[access.provider, access.dataset], access.fields or []
+        meanings = {entry.name: entry.meaning or entry.name for entry in description.fields}
+        others = [name for name in requested if name != description.subject_field]
+        rows.append(
+            AccessRow(number, access, [meanings.get(name, name) for name in others or requested])
+        )
+    return rows
 
 
-def _year(uses: Sequence[ShownUse], now_ms: int) -> str:
-    """Draw a line for each day of the last year with a use, on a base of one unit a day."""
-    days = {(now_ms - each.use.time_ms) // DAY_MS for each in uses}
+def _year_path(rows: Sequence[AccessRow], now_ms: int) -> str:
+    """Return an SVG path with one tick per day of access in the last year (1 unit per day)."""
+    days = {(now_ms - row.access.time_ms) // DAY_MS for row in rows}
     return "".join(f"M{YEAR_DAYS - day} 3V21" for day in sorted(days) if 0 <= day < YEAR_DAYS)
 
 
-async def _file(visit: PageContext) -> PageResponse:
-    """Give the list with its proofs to the person whose page asks for it."""
-    held = await _named(visit)
-    if held is None:
+async def _download(ctx: PageContext) -> PageResponse:
+    """Serve the access log with its proofs as a download."""
+    session = await _tagged_session(ctx)
+    if session is None:
         raise Problem("not-found", LocalizedText("this list has ended; sign in again"))
-    day = iso_day(visit.service.node.clock.now_ms())
+    day = iso_day(ctx.department.node.clock.now_ms())
     disposition = ("Content-Disposition", f'attachment; filename="my-data-{day}.json"')
-    return PageResponse(file=held.file, kind="application/json", headers=(disposition,))
+    return PageResponse(content=session.file, media_type="application/json", headers=(disposition,))
 
 
-async def _named(visit: PageContext) -> HeldList | None:
-    """Return the person's list if the address is from her own page, and not from an earlier one."""
-    held = await _answered(visit)
-    return held if held is not None and visit.query.get("of") == held.mark else None
+async def _tagged_session(ctx: PageContext) -> SubjectSession | None:
+    """Return the session if the URL carries its tag, and not that of an earlier session."""
+    session = await _await_session(ctx)
+    return session if session is not None and ctx.query.get("session") == session.url_tag else None
 
 
-# One use, and questions about it
+# Access details and inquiries
 
 
-async def _use(visit: PageContext) -> PageResponse:
-    """Show one use, or ask the office about it."""
-    held = await _named(visit)
-    if held is None or (visit.sent and not _is_from(visit, held)):
-        return await _ended(visit)
-    uses = (await _in_thread(visit, lambda: held.view)).uses
-    number = visit.named["number"]
-    if not number.isdecimal() or len(number) > 6 or int(number) >= len(uses):
+async def _handle_access(ctx: PageContext) -> PageResponse:
+    """Show one access log entry, or handle an inquiry about it."""
+    session = await _tagged_session(ctx)
+    if session is None or (ctx.submitted and not _has_valid_csrf_token(ctx, session)):
+        return await _render_sign_in(ctx)
+    accesses = (await _in_thread(ctx, lambda: session.access_log)).entries
+    number = ctx.path_params["number"]
+    if not number.isdecimal() or len(number) > 6 or int(number) >= len(accesses):
         raise Problem("not-found", LocalizedText("this list has no such use"))
-    use, refused = uses[int(number)], None
-    [shown] = await _in_thread(visit, _in_words, visit.service, [use])
-    if visit.sent:
+    access, problem = accesses[int(number)], None
+    [row] = await _in_thread(ctx, _describe_fields, ctx.department, [access])
+    if ctx.submitted:
         try:
-            await _ask(visit, held, use)
-        except Problem as problem:
-            if problem.kind == "sign-in-refused":
-                return await _ended(visit)
-            refused = problem
+            await _submit_inquiry(ctx, session, access)
+        except Problem as error:
+            if error.kind == "sign-in-refused":
+                return await _render_sign_in(ctx)
+            problem = error
         else:
-            return visit.go(f"{HOME}#questions")
-    return visit.show(
-        "my-data-use.html",
-        status=200 if refused is None else 409,
-        held=held,
-        use=use,
-        fields=shown.fields,
+            return ctx.redirect(f"{HOME}#inquiries")
+    return ctx.render(
+        "my_data_access.html",
+        status=200 if problem is None else 409,
+        subject_session=session,
+        access=access,
+        fields=row.fields,
         number=number,
-        refused=refused,
-        once=visit.once(refused),
+        problem=problem,
+        idempotency_key=ctx.idempotency_key(problem),
     )
 
 
-async def _ended(visit: PageContext, status: int = 401) -> PageResponse:
-    """Ask the person to sign in, and show her what she typed."""
-    text = str(visit.typed.get("text", ""))
-    known = await _in_thread(visit, _issuers, visit.service)
-    return visit.show("my-data-sign-in.html", status=status, issuers=known, text=text)
+async def _render_sign_in(ctx: PageContext, status: int = 401) -> PageResponse:
+    """Render the sign-in page, with any submitted text so that it is not lost."""
+    text = str(ctx.form.get("text", ""))
+    registrations = await _in_thread(ctx, _registrations, ctx.department)
+    return ctx.render("my_data_sign_in.html", status=status, issuers=registrations, text=text)
 
 
-_REFUSED = {
-    "looked-too-often": "asked-too-often",
-    "representation-ended": "sign-in-refused",
-    "sign-in-old": "sign-in-refused",
+_PROBLEM_KINDS = {
+    "lookup-rate-limited": "inquiry-rate-limited",
+    "representation-expired": "sign-in-refused",
+    "sign-in-expired": "sign-in-refused",
     "sign-in-refused": "sign-in-refused",
 }
-"""Kinds of problems by the code with which an office refuses a question."""
+"""Problem kinds, by the error code with which a department rejects an inquiry."""
 
 
-async def _ask(visit: PageContext, held: HeldList, use: ListedUseView) -> None:
-    """Give a question to the office, and note on the ledger that it was asked. Raises Problem."""
-    text = written(visit.typed, "text", most=TEXT_MAX)
-    once = str(visit.typed.get("once", ""))[:100]
-    receipt, service = use.receipts[0], visit.service
-    question = PersonsQuestion(
-        why="wrong" if visit.typed.get("why") == "wrong" else "why",
+async def _submit_inquiry(
+    ctx: PageContext, session: SubjectSession, access: AccessLogEntry
+) -> None:
+    """Send an inquiry to the consumer and record it on the ledger. Raises Problem."""
+    text = required_text(ctx.form, "text", length_max=TEXT_LENGTH_MAX)
+    idempotency_key = str(ctx.form.get("idempotency_key", ""))[:100]
+    receipt, department = access.receipts[0], ctx.department
+    inquiry = SubjectInquiry(
+        why="wrong" if ctx.form.get("why") == "wrong" else "why",
         text=text,
-        grant_id=bytes.fromhex(use.grant_id),
+        grant_id=bytes.fromhex(access.grant_id),
         record_id=bytes.fromhex(receipt.record_id),
         exchange_id=None if receipt.exchange_id is None else bytes.fromhex(receipt.exchange_id),
-        used_ms=use.time_ms,
-        asked_ms=service.node.clock.now_ms(),
+        used_ms=access.time_ms,
+        asked_ms=department.node.clock.now_ms(),
         blinding=secrets.token_bytes(32),
     )
-    known = held.sent.get(once)
-    if known is None or known.text != text:
-        if len(held.sent) >= QUESTIONS_MAX:
-            held.sent.clear()
-        held.sent[once] = known = question
+    stored = session.submitted.get(idempotency_key)
+    if stored is None or stored.text != text:
+        if len(session.submitted) >= INQUIRIES_MAX:
+            session.submitted.clear()
+        session.submitted[idempotency_key] = stored = inquiry
     try:
-        said = await service.asking.ask(use.consumer, held.sign_in, known)
+        reference = await department.inquiries.send_inquiry(
+            access.consumer, session.id_token, stored
+        )
     except PeerUnavailable:
-        raise Problem("office-silent", f"{use.consumer_title} does not answer") from None
+        raise Problem(
+            "department-unavailable", f"{access.consumer_title} did not respond"
+        ) from None
     except RpcError as error:
-        raise Problem(_REFUSED.get(error.code, "office-silent"), error.detail) from None
-    body = QuestionAsk(use.consumer, TOPIC, None, 0, said)
-    options = WriteOptions(wait="certified", dry_run=False, key=once or None)
-    portal = _portal(service.node.clock.now_ms())
-    await write(service, portal, options, kind="question.ask", body=body)
-    await _hear(service, held, [use.consumer])
+        raise Problem(
+            _PROBLEM_KINDS.get(error.code, "department-unavailable"), error.detail
+        ) from None
+    body = InquiryOpen(access.consumer, TOPIC, None, 0, reference)
+    options = WriteOptions(wait="certified", dry_run=False, key=idempotency_key or None)
+    portal = _portal_token(department.node.clock.now_ms())
+    await write(department, portal, options, kind="inquiry.open", body=body)
+    await _fetch_replies(department, session, [access.consumer])
 
 
-async def _hear(service: Department, held: HeldList, offices: Sequence[str]) -> None:
-    """Fetch the person's questions and their answers from offices."""
-    answers = await asyncio.gather(
-        *(service.asking.answers(each, held.sign_in) for each in offices)
+async def _fetch_replies(
+    department: Department, session: SubjectSession, recipients: Sequence[str]
+) -> None:
+    """Fetch the data subject's inquiries and their replies from some departments."""
+    replies = await asyncio.gather(
+        *(
+            department.inquiries.fetch_replies(recipient, session.id_token)
+            for recipient in recipients
+        )
     )
-    held.questions.update(zip(offices, answers, strict=True))
+    session.inquiries.update(zip(recipients, replies, strict=True))
 
 
-def _asked(service: Department, questions: KnownQuestions) -> list[str]:
-    """Return all offices that people asked here. Blocks.
+def _inquiry_recipients(department: Department, inquiries: InquiryCache) -> list[str]:
+    """Return all departments that have received any inquiry through this portal. Blocks.
 
-    A choice by the uses of her data would tell an office that it has her among rows without names.
+    Querying only those in the subject's access log would reveal to a department that the subject is
+    among rows that it received without identifiers.
     """
-    with snapshot_of(service) as view:
-        return questions.offices(view, service.author.department)
+    with open_snapshot(department) as view:
+        return inquiries.recipients(view, department.signer.department)
 
 
 PAGES = (
-    WebPage(HOME, _page, roles=EVERYBODY),
-    WebPage(f"{HOME}/sign-in", _leave, roles=EVERYBODY),
-    WebPage(f"{HOME}/sign-in/return", _return, roles=EVERYBODY),
-    WebPage(f"{HOME}/sign-out", _sign_out, roles=EVERYBODY),
-    WebPage(f"{HOME}/list.json", _file, roles=EVERYBODY),
-    WebPage(f"{HOME}/uses/{{number}}", _use, roles=EVERYBODY),
+    WebPage(HOME, _show_access_log, roles=PUBLIC),
+    WebPage(f"{HOME}/sign-in", _start_oidc, roles=PUBLIC),
+    WebPage(f"{HOME}/sign-in/callback", _oidc_callback, roles=PUBLIC),
+    WebPage(f"{HOME}/sign-out", _sign_out, roles=PUBLIC),
+    WebPage(f"{HOME}/list.json", _download, roles=PUBLIC),
+    WebPage(f"{HOME}/access-log/{{number}}", _handle_access, roles=PUBLIC),
 )

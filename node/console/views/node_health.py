@@ -1,31 +1,35 @@
-"""The page of the node: one verdict, then what to do, then every check and the other nodes."""
+"""The node health page: overall status, required actions, all health checks, and the peers."""
 
 from node.console.i18n import N_
 from node.console.page_context import PageContext, PageResponse, WebPage
-from node.http.routes.health import status
+from node.http.routes.health import get_status
 from node.replica.alarms import ALARMS
-from node.roles import READERS
+from node.roles import READER_ROLES
 
 
-async def _condition(visit: PageContext) -> PageResponse:
-    """Show the verdict of `concordat-node doctor`. The checks are for the event loop alone."""
-    service = visit.service
-    known = await status(service, visit.token)
-    obstacle = service.health.obstacle()
-    checks = [] if service.is_guest else service.health.checks
-    done = "" if obstacle is None else "ledger"  # the page begins with it
-    return visit.show(
-        "node.html",
+async def _show_node_health(ctx: PageContext) -> PageResponse:
+    """Show what `concordat-node doctor` reports. Async, because the checks need the event loop."""
+    department = ctx.department
+    node_status = await get_status(department, ctx.token)
+    obstacle = department.health.obstacle()
+    checks = [] if department.is_hosted else department.health.checks
+    headline_check = "" if obstacle is None else "ledger"  # already shown as the headline
+    return ctx.render(
+        "node_health.html",
         obstacle=obstacle,
-        rests=service.node.in_maintenance,
+        in_maintenance=department.node.in_maintenance,
         alarms=ALARMS,
-        to_do=[each for each in checks if each.state != "ok" and each.name != done],
-        in_order=[each for each in checks if each.state == "ok" and each.name != "peers"],
-        peers=[] if service.is_guest else service.health.peers,
-        leader=next((each for each in known.peers if each["node_id"] == known.leader), None),
-        host=service.node.department,
-        is_guest=service.is_guest,
+        failing_checks=[
+            check for check in checks if check.state != "ok" and check.name != headline_check
+        ],
+        passing_checks=[check for check in checks if check.state == "ok" and check.name != "peers"],
+        peers=[] if department.is_hosted else department.health.peers,
+        leader=next(
+            (peer for peer in node_status.peers if peer["node_id"] == node_status.leader), None
+        ),
+        host=department.node.department,
+        is_hosted=department.is_hosted,
     )
 
 
-PAGES = (WebPage("/console/node", _condition, roles=READERS, menu=N_("Node")),)
+PAGES = (WebPage("/console/node", _show_node_health, roles=READER_ROLES, menu_label=N_("Node")),)

@@ -1,4 +1,4 @@
-"""Oversight: what stands out, who was asked about it, and how it was explained."""
+"""The oversight pages: anomaly alerts, inquiries and their replies."""
 
 import re
 from collections import Counter
@@ -8,253 +8,273 @@ from anyio.to_thread import run_sync
 from pydantic import ValidationError
 
 from audit.reports.anomalies import RULES, Alert, Group, grouped, unasked
-from contracts.calendars import DAY_MS, working_days
-from contracts.grants import grant
-from contracts.inquiries import QuestionState, question
-from ledger.quotas import shared
+from contracts.calendars import DAY_MS, get_working_days
+from contracts.grants import get_grant
+from contracts.inquiries import InquiryState, get_inquiry
+from ledger.quotas import select_fairly
 from node.console.i18n import N_
 from node.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
-    check_texts,
-    fault_of,
-    written,
+    required_text,
+    validate_characters,
+    validation_problem,
 )
 from node.console.views.city import iso_day
-from node.console.views.grant_history import title_at, title_of
-from node.http.authorization import whole_id
-from node.http.pagination import snapshot_of
+from node.console.views.grant_history import dataset_title, grant_title
+from node.http.authorization import resolve_id
+from node.http.pagination import open_snapshot
 from node.http.problems import Problem
-from node.http.routes.oversight import InquiryBody, answer_question, ask_question, find_alerts
+from node.http.routes.oversight import InquiryBody, find_alerts, open_inquiry, reply_to_inquiry
 from node.http.schemas.sharing import Decision
 from node.http.submit import WriteOptions
-from node.privacy.inquiries import ANSWER_MS, TEXT_MAX, TOPIC, HeldQuestion
+from node.privacy.inquiries import REPLY_DEADLINE_MS, TEXT_LENGTH_MAX, TOPIC, StoredInquiry
 from node.storage.leveldb import StateView
 
 SHOWN_MAX = 50
-"""Limit of the rows of each list of questions."""
+"""Most rows in each list of inquiries."""
 
 GROUPS_MAX, OTHERS_MAX = 20, 10
-"""Limits of the departments that stand out on the page, and of the other alerts about each."""
+"""Most departments with alerts on the page, and most secondary alerts for each."""
 
 LATE_MS = 7 * DAY_MS
-"""A question without an answer is late after this time."""
+"""An inquiry without a reply is highlighted as late after this time."""
 
 
-class ShownAlert(NamedTuple):
-    """An alert. title: of the dataset. where: address of the page that shows the exchanges."""
+class AlertRow(NamedTuple):
+    """An alert, with its dataset's title and the URL of a page that shows the exchanges."""
 
     alert: Alert
     title: str
-    where: str
+    url: str
 
 
-class ShownGroup(NamedTuple):
-    """The alerts of one department. main, others, days: as in `audit.reports.anomalies.Group`.
-    hidden: how many others there are beside those. grant_id: that a question names, "" if it is
-    about all.
+class AlertGroupRow(NamedTuple):
+    """The alerts about one department. See `audit.reports.anomalies` for `main`, `others`, `days`.
+
+    Attributes:
+        hidden: Number of further alerts that are not shown.
+        grant_id: The grant that an inquiry would refer to, or "" for all grants.
     """
 
-    main: list[ShownAlert]
-    others: list[ShownAlert]
+    main: list[AlertRow]
+    others: list[AlertRow]
     hidden: int
     days: int
     grant_id: str
 
 
-class ShownQuestion(NamedTuple):
-    """A question. title: of the dataset that it is about, "" for none."""
+class InquiryRow(NamedTuple):
+    """An inquiry, with the title of the dataset that it concerns, or "" for none."""
 
-    known: QuestionState
+    inquiry: InquiryState
     title: str
 
 
-async def _oversight(visit: PageContext) -> PageResponse:
-    """Show what stands out, or ask the question that was sent."""
-    refused = None
-    if visit.sent:
+async def _handle_oversight(ctx: PageContext) -> PageResponse:
+    """Show the alerts and inquiries, or handle a submitted inquiry."""
+    problem = None
+    if ctx.submitted:
         try:
-            await _ask(visit)
-        except Problem as problem:
-            refused = problem
+            await _submit_inquiry(ctx)
+        except Problem as error:
+            problem = error
         else:
-            return visit.go("/console/oversight")
-    return await run_sync(_shown, visit, refused)
+            return ctx.redirect("/console/oversight")
+    return await run_sync(_render_oversight, ctx, problem)
 
 
-async def _ask(visit: PageContext) -> None:
-    """Ask for an explanation. Raises Problem."""
-    typed = {name: str(value).strip() for name, value in visit.typed.items()}
-    check_texts(typed.values())
-    since = typed.get("since", "")
+async def _submit_inquiry(ctx: PageContext) -> None:
+    """Validate the form and open an inquiry. Raises Problem."""
+    form = {name: str(value).strip() for name, value in ctx.form.items()}
+    validate_characters(form.values())
+    since = form.get("since", "")
     try:
-        wanted = InquiryBody(
-            department=typed.get("department", ""),
-            topic=typed.get("topic", ""),
-            grant_id=typed.get("grant") or None,
+        body = InquiryBody(
+            department=form.get("department", ""),
+            topic=form.get("topic", ""),
+            grant_id=form.get("grant") or None,
             since_ms=int(since) if re.fullmatch("[0-9]{1,16}", since) else -1,
-            reason=typed.get("reason", ""),
+            reason=form.get("reason", ""),
         )
     except ValidationError as error:
-        raise fault_of(error) from None
-    await ask_question(visit.service, visit.token, wanted, _options(typed.get("once")))
+        raise validation_problem(error) from None
+    await open_inquiry(ctx.department, ctx.token, body, _write_options(form.get("idempotency_key")))
 
 
-def _options(key: str | None) -> WriteOptions:
+def _write_options(key: str | None) -> WriteOptions:
     return WriteOptions(wait="certified", dry_run=False, key=key or None)
 
 
-def _shown(visit: PageContext, refused: Problem | None) -> PageResponse:
-    with snapshot_of(visit.service) as view:
-        questions = visit.questions.between(view)
-        own = visit.service.author.department
-        days = working_days(view)
-        found = grouped(unasked(find_alerts(visit.service, view), questions, own=own), days)
-        waiting = [each for each in questions if each.answer is None]
-        answered = [each for each in questions if each.answer is not None]
-        return visit.show(
+def _render_oversight(ctx: PageContext, problem: Problem | None) -> PageResponse:
+    with open_snapshot(ctx.department) as view:
+        inquiries = ctx.inquiries.between_departments(view)
+        own_department = ctx.department.signer.department
+        days = get_working_days(view)
+        groups = grouped(
+            unasked(find_alerts(ctx.department, view), inquiries, own=own_department), days
+        )
+        unanswered = [item for item in inquiries if item.reply is None]
+        answered = [item for item in inquiries if item.reply is not None]
+        return ctx.render(
             "oversight.html",
-            status=200 if refused is None else 409,
-            groups=[_group(visit, view, each, days.offset_ms) for each in _fair_groups(found)],
-            waiting=[_titled(view, each) for each in _fairly(waiting)],
-            answered=[_titled(view, each) for each in _fairly(answered)],
-            counts={"alerts": len(found), "waiting": len(waiting), "answered": len(answered)},
+            status=200 if problem is None else 409,
+            groups=[
+                _build_group_row(ctx, view, item, days.offset_ms) for item in _select_groups(groups)
+            ],
+            unanswered=[_build_inquiry_row(view, item) for item in _select_inquiries(unanswered)],
+            answered=[_build_inquiry_row(view, item) for item in _select_inquiries(answered)],
+            counts={
+                "alerts": len(groups),
+                "unanswered": len(unanswered),
+                "answered": len(answered),
+            },
             rules=RULES,
             late_ms=LATE_MS,
-            refused=refused,
-            once=visit.once(refused),
+            problem=problem,
+            idempotency_key=ctx.idempotency_key(problem),
         )
 
 
-def _fairly(questions: list[QuestionState]) -> list[QuestionState]:
-    return shared(questions, SHOWN_MAX, owner_of=lambda known: known.act.department)
+def _select_inquiries(inquiries: list[InquiryState]) -> list[InquiryState]:
+    return select_fairly(inquiries, SHOWN_MAX, owner_of=lambda inquiry: inquiry.event.department)
 
 
-def _fair_groups(found: list[Group]) -> list[Group]:
-    """Choose the groups to show.
+def _select_groups(groups: list[Group]) -> list[Group]:
+    """Select the alert groups to show, dividing the limit fairly among providers.
 
-    The provider writes what makes alerts about its data, so it cannot hide those of others. A group
-    counts for the provider that is in the fewest.
+    A provider writes the records that trigger alerts about its data, and must not be able to crowd
+    out other alerts. Each group is charged to whichever of its providers appears in the fewest
+    groups.
     """
-    providers = [{alert.line.provider for alert in (*each.main, *each.others)} for each in found]
+    providers = [
+        {alert.line.provider for alert in (*group.main, *group.others)} for group in groups
+    ]
     counts = Counter(name for names in providers for name in names)
     owners = (min(names, key=lambda name: (counts[name], name)) for names in providers)
-    return shared(found, GROUPS_MAX, owner_of=lambda _: next(owners))
+    return select_fairly(groups, GROUPS_MAX, owner_of=lambda _: next(owners))
 
 
-def _group(visit: PageContext, view: StateView, found: Group, offset_ms: int) -> ShownGroup:
-    others = shared(found.others, OTHERS_MAX, owner_of=lambda alert: alert.line.provider)
-    is_one = len(found.main) == 1 and not others
-    return ShownGroup(
-        [_described(visit, view, each, offset_ms) for each in found.main],
-        [_described(visit, view, each, offset_ms) for each in others],
-        len(found.others) - len(others),
-        found.days,
-        found.main[0].line.grant_id if is_one else "",
+def _build_group_row(
+    ctx: PageContext, view: StateView, group: Group, offset_ms: int
+) -> AlertGroupRow:
+    others = select_fairly(group.others, OTHERS_MAX, owner_of=lambda alert: alert.line.provider)
+    is_single = len(group.main) == 1 and not others
+    return AlertGroupRow(
+        [_build_alert_row(ctx, view, alert, offset_ms) for alert in group.main],
+        [_build_alert_row(ctx, view, alert, offset_ms) for alert in others],
+        len(group.others) - len(others),
+        group.days,
+        group.main[0].line.grant_id if is_single else "",
     )
 
 
-def _described(visit: PageContext, view: StateView, alert: Alert, offset_ms: int) -> ShownAlert:
+def _build_alert_row(ctx: PageContext, view: StateView, alert: Alert, offset_ms: int) -> AlertRow:
     line = alert.line
-    if visit.token.role == "steward" and line.grant_id:
-        where = f"/console/requests/{line.grant_id}"
-    elif line.provider == visit.service.author.department and line.grant_id:
-        where = "/console/readers?days=7"
+    if ctx.token.role == "steward" and line.grant_id:
+        url = f"/console/requests/{line.grant_id}"
+    elif line.provider == ctx.department.signer.department and line.grant_id:
+        url = "/console/access-log?days=7"
     else:
-        where = f"/console/city?day={iso_day(alert.since_ms + offset_ms)}"
-    title = title_at(view, line.dataset) if line.dataset else ""
-    return ShownAlert(alert, title, where)
+        url = f"/console/city?day={iso_day(alert.since_ms + offset_ms)}"
+    title = dataset_title(view, line.dataset) if line.dataset else ""
+    return AlertRow(alert, title, url)
 
 
-def _titled(view: StateView, known: QuestionState) -> ShownQuestion:
-    about = None if known.asked.grant_id is None else grant(view, known.asked.grant_id)
-    return ShownQuestion(known, "" if about is None else title_of(view, about))
+def _build_inquiry_row(view: StateView, inquiry: InquiryState) -> InquiryRow:
+    grant = None if inquiry.body.grant_id is None else get_grant(view, inquiry.body.grant_id)
+    return InquiryRow(inquiry, "" if grant is None else grant_title(view, grant))
 
 
-async def _question(visit: PageContext) -> PageResponse:
-    """Show a question to its department, or sign the answer that was sent."""
-    question_id = whole_id(visit.service, visit.named["question_id"], what="record")
-    persons = await run_sync(_persons, visit, question_id)
-    if persons is not None:
-        return await _persons_question(visit, persons)
-    refused = None
-    if visit.sent:
+async def _handle_inquiry(ctx: PageContext) -> PageResponse:
+    """Show an inquiry, or handle a submitted reply."""
+    inquiry_id = resolve_id(ctx.department, ctx.path_params["inquiry_id"], what="record")
+    subject_inquiry = await run_sync(_find_subject_inquiry, ctx, inquiry_id)
+    if subject_inquiry is not None:
+        return await _handle_subject_inquiry(ctx, subject_inquiry)
+    problem = None
+    if ctx.submitted:
         try:
-            check_texts(visit.typed.values())
-            answer = Decision(reason=str(visit.typed.get("reason", "")).strip())
-            options = _options(str(visit.typed.get("once", "")))
-            await answer_question(visit.service, visit.token, question_id, answer, options)
+            validate_characters(ctx.form.values())
+            reply = Decision(reason=str(ctx.form.get("reason", "")).strip())
+            options = _write_options(str(ctx.form.get("idempotency_key", "")))
+            await reply_to_inquiry(ctx.department, ctx.token, inquiry_id, reply, options)
         except ValidationError as error:
-            refused = fault_of(error)
-        except Problem as problem:
-            refused = problem
+            problem = validation_problem(error)
+        except Problem as error:
+            problem = error
         else:
-            return visit.go(f"/console/questions/{question_id}")
-    return await run_sync(_one, visit, question_id, refused)
+            return ctx.redirect(f"/console/inquiries/{inquiry_id}")
+    return await run_sync(_render_inquiry, ctx, inquiry_id, problem)
 
 
-def _one(visit: PageContext, question_id: str, refused: Problem | None) -> PageResponse:
-    with snapshot_of(visit.service) as view:
-        known = question(view, bytes.fromhex(question_id))
-        if known is None:
-            raise Problem("not-found", f"there is no question {question_id}")
-        return visit.show(
-            "question.html",
-            status=200 if refused is None else 409,
-            each=_titled(view, known),
+def _render_inquiry(ctx: PageContext, inquiry_id: str, problem: Problem | None) -> PageResponse:
+    with open_snapshot(ctx.department) as view:
+        inquiry = get_inquiry(view, bytes.fromhex(inquiry_id))
+        if inquiry is None:
+            raise Problem("not-found", f"there is no inquiry {inquiry_id}")
+        return ctx.render(
+            "inquiry.html",
+            status=200 if problem is None else 409,
+            row=_build_inquiry_row(view, inquiry),
             rules=RULES,
-            refused=refused,
-            once=visit.once(refused),
+            problem=problem,
+            idempotency_key=ctx.idempotency_key(problem),
         )
 
 
-def _persons(visit: PageContext, question_id: str) -> QuestionState | None:
-    """Return a question of a person to this department, or None if it is another one."""
-    with snapshot_of(visit.service) as view:
-        known = question(view, bytes.fromhex(question_id))
-    is_ours = known is not None and known.asked.department == visit.service.author.department
-    return known if is_ours and known is not None and known.asked.topic == TOPIC else None
+def _find_subject_inquiry(ctx: PageContext, inquiry_id: str) -> InquiryState | None:
+    """Return an inquiry if it is from a data subject to this department, or else None."""
+    with open_snapshot(ctx.department) as view:
+        inquiry = get_inquiry(view, bytes.fromhex(inquiry_id))
+    is_to_us = inquiry is not None and inquiry.body.department == ctx.department.signer.department
+    return inquiry if is_to_us and inquiry is not None and inquiry.body.topic == TOPIC else None
 
 
-async def _persons_question(visit: PageContext, known: QuestionState) -> PageResponse:
-    """Show a person's question, or give her the answer that was sent."""
-    question_id, asking, refused = known.question_id.hex(), visit.service.asking, None
-    held = await run_sync(asking.held, known)
-    if visit.sent and held is not None:
+async def _handle_subject_inquiry(ctx: PageContext, inquiry: InquiryState) -> PageResponse:
+    """Show a data subject's inquiry, or handle a submitted reply."""
+    inquiry_id, inquiries, problem = inquiry.inquiry_id.hex(), ctx.department.inquiries, None
+    stored = await run_sync(inquiries.get_stored, inquiry)
+    if ctx.submitted and stored is not None:
         try:
-            text = written(visit.typed, "reason", most=TEXT_MAX)
-            said = Decision(reason=await asking.answer(known, held, text))
-            options = _options(str(visit.typed.get("once", "")))
-            await answer_question(visit.service, visit.token, question_id, said, options)
-        except Problem as problem:
-            refused = problem
-            newest = await run_sync(_persons, visit, question_id)
-            known = newest or known  # a colleague may have answered
-            held = await run_sync(asking.held, known)
+            text = required_text(ctx.form, "reason", length_max=TEXT_LENGTH_MAX)
+            reply = Decision(reason=await inquiries.store_reply(inquiry, stored, text))
+            options = _write_options(str(ctx.form.get("idempotency_key", "")))
+            await reply_to_inquiry(ctx.department, ctx.token, inquiry_id, reply, options)
+        except Problem as error:
+            problem = error
+            latest = await run_sync(_find_subject_inquiry, ctx, inquiry_id)
+            inquiry = latest or inquiry  # a colleague may have replied
+            stored = await run_sync(inquiries.get_stored, inquiry)
         else:
-            return visit.go(f"/console/questions/{question_id}")
-    return await run_sync(_persons_shown, visit, known, held, refused)
+            return ctx.redirect(f"/console/inquiries/{inquiry_id}")
+    return await run_sync(_render_subject_inquiry, ctx, inquiry, stored, problem)
 
 
-def _persons_shown(
-    visit: PageContext, known: QuestionState, held: HeldQuestion | None, refused: Problem | None
+def _render_subject_inquiry(
+    ctx: PageContext, inquiry: InquiryState, stored: StoredInquiry | None, problem: Problem | None
 ) -> PageResponse:
-    with snapshot_of(visit.service) as view:
-        about = None if held is None else grant(view, held.asked.question.grant_id)
-        return visit.show(
-            "persons-question.html",
-            status=200 if refused is None else 409,
-            known=known,
-            held=held,
-            title="" if about is None else title_of(view, about),
-            due_ms=known.act.time_ms + ANSWER_MS,
-            refused=refused,
-            once=visit.once(refused),
+    with open_snapshot(ctx.department) as view:
+        grant = None if stored is None else get_grant(view, stored.thread.inquiry.grant_id)
+        return ctx.render(
+            "subject_inquiry.html",
+            status=200 if problem is None else 409,
+            inquiry=inquiry,
+            stored=stored,
+            title="" if grant is None else grant_title(view, grant),
+            due_ms=inquiry.event.time_ms + REPLY_DEADLINE_MS,
+            problem=problem,
+            idempotency_key=ctx.idempotency_key(problem),
         )
 
 
 PAGES = (
-    WebPage("/console/oversight", _oversight, roles=("auditor", "steward"), menu=N_("Oversight")),
-    WebPage("/console/questions/{question_id}", _question, roles=("steward",)),
+    WebPage(
+        "/console/oversight",
+        _handle_oversight,
+        roles=("auditor", "steward"),
+        menu_label=N_("Oversight"),
+    ),
+    WebPage("/console/inquiries/{inquiry_id}", _handle_inquiry, roles=("steward",)),
 )

@@ -1,7 +1,7 @@
-"""The fields with which a steward approves less than was asked for: an earlier end, lower limits.
+"""The form fields for a partial approval: fewer fields, an earlier end or lower limits.
 
-An empty field leaves things as they were asked for. `contracts.grants.PartialApproval` says what
-may be less.
+An empty form field leaves the requested value unchanged. `contracts.grants.PartialApproval` defines
+what may be narrowed.
 """
 
 import re
@@ -13,10 +13,10 @@ from starlette.datastructures import FormData
 
 from contracts.calendars import DAY_MS
 from contracts.grants import GrantRequest
-from contracts.limits import BYTES_LEAST, MINUTES_OF_DAY, ROWS_LEAST, Hours
+from contracts.limits import BYTES_MIN, MINUTES_PER_DAY, ROWS_MIN, Hours
 from node.console.i18n import N_, Translator
-from node.console.page_context import fault_of, faulty
-from node.http.schemas.sharing import GrantPart
+from node.console.page_context import invalid_form, validation_problem
+from node.http.schemas.sharing import PartialApprovalBody
 
 MB = 1_000_000
 
@@ -24,178 +24,204 @@ NUMBER_MAX = 999_999_999_999
 RATE_MAX = 10_000_000
 
 
-class Amount(NamedTuple):
-    """A field for a number. name: of the limit. unit: how much one of the number is.
+class LimitField(NamedTuple):
+    """A numeric form field for one grant limit.
 
-    least, most: the lowest number that allows an exchange, and the highest one that a record takes.
-    asked: the number that was asked for; 0 is no limit.
+    Attributes:
+        name: Name of the limit.
+        requested: The requested limit. 0 is unlimited.
+        minimum: Lowest input that still allows an exchange.
+        unit: Factor that converts the input to the limit's unit.
+        maximum: Highest input that a record accepts.
     """
 
     name: str
     label: str
-    asked: int
-    least: int = 1
+    requested: int
+    minimum: int = 1
     unit: int = 1
-    most: int = NUMBER_MAX
+    maximum: int = NUMBER_MAX
 
 
-def amounts(
-    asked: GrantRequest, so_far: GrantRequest, words: Translator, *, has_subjects: bool
-) -> list[Amount]:
-    """Return the numbers that a steward may lower.
+def limit_fields(
+    requested: GrantRequest, allowed: GrantRequest, translator: Translator, *, has_subjects: bool
+) -> list[LimitField]:
+    """Return the fields for the limits that a steward may lower.
 
-    so_far: what all approvals so far allow. has_subjects: whether the data names people.
+    Args:
+        allowed: The terms that all approvals so far allow.
+        has_subjects: Whether the dataset identifies data subjects.
     """
-    limits = asked.limits
-    window = words.span(window_ms(so_far))
-    found = [
-        Amount(
+    limits = requested.limits
+    window = translator.format_duration(rate_window_ms(allowed))
+    fields = [
+        LimitField(
             "rate",
-            words(N_("Exchanges within %(window)s"), window=window),
+            translator(N_("Exchanges within %(window)s"), window=window),
             0 if limits.rate is None else limits.rate.exchanges,
-            most=RATE_MAX,
+            maximum=RATE_MAX,
         ),
-        Amount("exchanges_max", words(N_("Exchanges in all")), limits.exchanges_max),
-        Amount("rows_max", words(N_("Rows in all")), limits.rows_max, ROWS_LEAST),
-        Amount(
+        LimitField("exchanges_max", translator(N_("Exchanges in all")), limits.exchanges_max),
+        LimitField("rows_max", translator(N_("Rows in all")), limits.rows_max, ROWS_MIN),
+        LimitField(
             "size_bytes_max",
-            words(N_("Megabytes in all")),
+            translator(N_("Megabytes in all")),
             limits.size_bytes_max,
-            max(1, BYTES_LEAST // MB),
+            max(1, BYTES_MIN // MB),
             MB,
         ),
     ]
     if has_subjects:
-        found.append(Amount("subjects_max", words(N_("Different people")), limits.subjects_max))
-    return found
+        fields.append(
+            LimitField("subjects_max", translator(N_("Different people")), limits.subjects_max)
+        )
+    return fields
 
 
-def window_ms(so_far: GrantRequest) -> int:
-    """Return the length of the windows of a rate: a day, unless others have chosen another one.
+def rate_window_ms(allowed: GrantRequest) -> int:
+    """Return the rate limit's window: one day, unless the terms already specify another.
 
-    Rates with windows of different lengths cannot be joined (`contracts.limits`).
+    Rates with different windows cannot be combined (`contracts.limits`).
     """
-    return DAY_MS if so_far.limits.rate is None else so_far.limits.rate.window_ms
+    return DAY_MS if allowed.limits.rate is None else allowed.limits.rate.window_ms
 
 
-NAMES = (
+NARROWING_FIELDS = (
     *("rate", "exchanges_max", "rows_max", "size_bytes_max", "subjects_max"),
     *("until", "from_time", "until_time", "named", "no_onward"),
 )
-"""Names of all these fields."""
+"""Names of the form fields that narrow an approval."""
 
 
-def part_typed(
-    typed: FormData, asked: GrantRequest, so_far: GrantRequest, words: Translator, *, now_ms: int
-) -> GrantPart | None:
-    """Return the part that a steward approves, or None for the whole.
+def parse_partial_approval(
+    form: FormData,
+    requested: GrantRequest,
+    allowed: GrantRequest,
+    translator: Translator,
+    *,
+    now_ms: int,
+) -> PartialApprovalBody | None:
+    """Parse the form into a partial approval, or None for a full approval.
 
-    so_far: what all approvals so far allow. Raises Problem. Its `extra["faults"]` has a text for
-    each field that cannot be used.
+    Args:
+        allowed: The terms that all approvals so far allow.
+
+    Raises:
+        Problem: The form is invalid. `extra["field_errors"]` has a message per field.
     """
-    fields = [name for name in asked.fields if name in typed.getlist("field")]
-    faults: dict[str, str] = {}
+    fields = [name for name in requested.fields if name in form.getlist("field")]
+    field_errors: dict[str, str] = {}
     if not fields:
-        faults["field"] = words(N_("Every field is closed. Refuse the request instead."))
-    limits = dict(_numbers(typed, asked, so_far, words, faults))
-    hours = _hours(typed, asked, so_far, words, faults)
+        field_errors["field"] = translator(N_("Every field is closed. Refuse the request instead."))
+    limits = dict(_parse_limits(form, requested, allowed, translator, field_errors))
+    hours = _parse_hours(form, requested, allowed, translator, field_errors)
     if hours is not None:
         limits["hours"] = {name: getattr(hours, name) for name in hours.__struct_fields__}
-    if "named" in typed:
+    if "named" in form:
         limits["subjects_named"] = True
-    until_ms = _end(typed, asked, words, faults, now_ms=now_ms)
-    if faults:
-        raise faulty(faults)
-    part: dict[str, Any] = {}
-    if len(fields) < len(asked.fields):
-        part["fields"] = fields
+    until_ms = _parse_end(form, requested, translator, field_errors, now_ms=now_ms)
+    if field_errors:
+        raise invalid_form(field_errors)
+    partial: dict[str, Any] = {}
+    if len(fields) < len(requested.fields):
+        partial["fields"] = fields
     if until_ms is not None:
-        part["valid_until_ms"] = until_ms
+        partial["valid_until_ms"] = until_ms
     if limits:
-        part["limits"] = limits
-    if "no_onward" in typed:
-        part["onward"] = False
+        partial["limits"] = limits
+    if "no_onward" in form:
+        partial["onward"] = False
     try:
-        return GrantPart.model_validate(part) if part else None
+        return PartialApprovalBody.model_validate(partial) if partial else None
     except ValidationError as error:
-        raise fault_of(error) from None
+        raise validation_problem(error) from None
 
 
-def _said(typed: FormData, name: str) -> str:
-    return str(typed.get(name, "")).strip()
+def _get_field(form: FormData, name: str) -> str:
+    return str(form.get(name, "")).strip()
 
 
-def _numbers(
-    typed: FormData,
-    asked: GrantRequest,
-    so_far: GrantRequest,
-    words: Translator,
-    faults: dict[str, str],
+def _parse_limits(
+    form: FormData,
+    requested: GrantRequest,
+    allowed: GrantRequest,
+    translator: Translator,
+    field_errors: dict[str, str],
 ) -> Iterator[tuple[str, Any]]:
-    """Yield the limits that were typed as numbers."""
-    for each in amounts(asked, so_far, words, has_subjects=True):
-        text = _said(typed, each.name)
+    """Yield the name and value of each numeric limit that was entered."""
+    for field in limit_fields(requested, allowed, translator, has_subjects=True):
+        text = _get_field(form, field.name)
         if not text:
             continue
         number = int(text) if re.fullmatch("[0-9]{1,15}", text) else 0
-        if number < each.least:
-            faults[each.name] = words(
-                N_("Enter digits alone, at least %(least)s."), least=each.least
+        if number < field.minimum:
+            field_errors[field.name] = translator(
+                N_("Enter digits alone, at least %(least)s."), least=field.minimum
             )
-        elif each.asked and number * each.unit > each.asked:
-            most = words.number(each.asked / each.unit)
-            faults[each.name] = words(
-                N_("It asked for %(most)s. You can only lower it."), most=most
+        elif field.requested and number * field.unit > field.requested:
+            maximum = translator.format_number(field.requested / field.unit)
+            field_errors[field.name] = translator(
+                N_("It asked for %(most)s. You can only lower it."), most=maximum
             )
-        elif number > each.most:
-            faults[each.name] = words(N_("Enter at most %(most)s."), most=words.number(each.most))
-        elif each.name == "rate":
-            yield "rate", {"exchanges": number, "window_ms": window_ms(so_far)}
+        elif number > field.maximum:
+            field_errors[field.name] = translator(
+                N_("Enter at most %(most)s."), most=translator.format_number(field.maximum)
+            )
+        elif field.name == "rate":
+            yield "rate", {"exchanges": number, "window_ms": rate_window_ms(allowed)}
         else:
-            yield each.name, number * each.unit
+            yield field.name, number * field.unit
 
 
-def _end(
-    typed: FormData, asked: GrantRequest, words: Translator, faults: dict[str, str], *, now_ms: int
+def _parse_end(
+    form: FormData,
+    requested: GrantRequest,
+    translator: Translator,
+    field_errors: dict[str, str],
+    *,
+    now_ms: int,
 ) -> int | None:
-    """Return the end that was typed, the first moment after that day."""
-    text = _said(typed, "until")
+    """Parse the last day into an exclusive end time."""
+    text = _get_field(form, "until")
     if not text:
         return None
     try:
-        begins_ms, until_ms = words.midnight_ms(text), words.midnight_ms(text, after=1)
+        start_ms, until_ms = translator.midnight_ms(text), translator.midnight_ms(text, after=1)
     except (ValueError, OverflowError, OSError):
-        faults["until"] = words(N_("Enter a day as year, month and day: 2030-12-31."))
+        field_errors["until"] = translator(N_("Enter a day as year, month and day: 2030-12-31."))
         return None
-    if until_ms <= max(now_ms, asked.valid_from_ms):
-        faults["until"] = words(N_("The grant does not run on that day."))
-    elif begins_ms >= asked.valid_until_ms:
-        most = words.last_day(asked.valid_until_ms)
-        faults["until"] = words(N_("It asked for no longer than %(most)s."), most=most)
-    return min(until_ms, asked.valid_until_ms)
+    if until_ms <= max(now_ms, requested.valid_from_ms):
+        field_errors["until"] = translator(N_("The grant does not run on that day."))
+    elif start_ms >= requested.valid_until_ms:
+        maximum = translator.format_last_day(requested.valid_until_ms)
+        field_errors["until"] = translator(
+            N_("It asked for no longer than %(most)s."), most=maximum
+        )
+    return min(until_ms, requested.valid_until_ms)
 
 
-def _hours(
-    typed: FormData,
-    asked: GrantRequest,
-    so_far: GrantRequest,
-    words: Translator,
-    faults: dict[str, str],
+def _parse_hours(
+    form: FormData,
+    requested: GrantRequest,
+    allowed: GrantRequest,
+    translator: Translator,
+    field_errors: dict[str, str],
 ) -> Hours | None:
-    """Return the part of the day that was typed."""
-    texts = _said(typed, "from_time"), _said(typed, "until_time")
+    """Parse the permitted hours of the day."""
+    texts = _get_field(form, "from_time"), _get_field(form, "until_time")
     if not any(texts):
         return None
-    found = [re.fullmatch("([01][0-9]|2[0-3]):([0-5][0-9])(?::00)?", text) for text in texts]
-    begin, end = (int(each[1]) * 60 + int(each[2]) if each else -1 for each in found)
+    matches = [re.fullmatch("([01][0-9]|2[0-3]):([0-5][0-9])(?::00)?", text) for text in texts]
+    begin, end = (int(match[1]) * 60 + int(match[2]) if match else -1 for match in matches)
     if min(begin, end) < 0 or begin == end:
-        faults["hours"] = words(N_("Enter two different times, as 08:00 and 17:30."))
+        field_errors["hours"] = translator(N_("Enter two different times, as 08:00 and 17:30."))
         return None
-    wanted, chosen = asked.limits.hours, so_far.limits.hours
-    offset = words.utc_offset() if chosen is None else chosen.utc_offset
-    given = Hours(begin, end or MINUTES_OF_DAY, offset)
-    if wanted is not None and wanted.shared(given) != given:
-        faults["hours"] = words(
-            N_("It asked for: %(most)s. Stay within that."), most=words.hours(wanted)
+    requested_hours, allowed_hours = requested.limits.hours, allowed.limits.hours
+    offset = translator.utc_offset() if allowed_hours is None else allowed_hours.utc_offset
+    hours = Hours(begin, end or MINUTES_PER_DAY, offset)
+    if requested_hours is not None and requested_hours.intersect(hours) != hours:
+        field_errors["hours"] = translator(
+            N_("It asked for: %(most)s. Stay within that."),
+            most=translator.format_hours(requested_hours),
         )
-    return given
+    return hours

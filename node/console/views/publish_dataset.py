@@ -1,220 +1,234 @@
-"""The page that publishes a dataset from a table: its columns are read from the source."""
+"""The page that publishes or changes a dataset, based on the columns of its source."""
 
 from typing import Any, NamedTuple
 
 from pydantic import ValidationError
 from starlette.datastructures import FormData
 
-from contracts.catalogue import ABOUT_PERSONS, Dataset, dataset, parse_description
-from contracts.consortium import departments_in_force, member, setting
+from contracts.catalogue import PERSONAL_CLASSIFICATIONS, Dataset, get_dataset, parse_description
+from contracts.consortium import get_active_departments, get_member, get_setting
 from ledger.store_keys import read_document
 from node.console.i18n import N_
 from node.console.page_context import (
     PageContext,
     PageResponse,
     WebPage,
-    check_texts,
-    fault_of,
-    faulty,
+    invalid_form,
+    validate_characters,
+    validation_problem,
 )
 from node.http.problems import Problem
-from node.http.routes.catalogue import change_dataset, propose_dataset, publish_dataset
-from node.http.schemas.sharing import DatasetBody, SourceProposal
+from node.http.routes.catalogue import change_dataset, draft_dataset, publish_dataset
+from node.http.schemas.sharing import DatasetBody, DatasetDraft
 from node.http.submit import WriteOptions
 
-CLASSES = ("public", "internal", "personal", "sensitive")
-SHARING = ("open", "conditional", "closed")
+CLASSIFICATIONS = ("public", "internal", "personal", "sensitive")
+SHARING_CLASSES = ("open", "conditional", "closed")
 
 
-class OfferedColumn(NamedTuple):
-    """One column of the form. fixed: it is published already, and stays."""
+class ColumnRow(NamedTuple):
+    """A source column in the form. A published column cannot be deselected."""
 
     name: str
     type: str
     meaning: str
-    chosen: bool
-    fixed: bool
+    is_selected: bool
+    is_published: bool
 
 
-async def _publish(visit: PageContext) -> PageResponse:
-    """Show the columns of a source, or publish the chosen ones as a dataset."""
-    name = visit.named["name"]
-    refused: Problem | None = None
+async def _handle_publish(ctx: PageContext) -> PageResponse:
+    """Show a source's columns, or publish the selected ones as a dataset."""
+    name = ctx.path_params["name"]
+    problem: Problem | None = None
     warnings: tuple[str, ...] = ()
-    if visit.sent:
+    if ctx.submitted:
         try:
-            warnings = tuple(await _offer(visit, name))
-        except Problem as problem:
-            refused = problem
+            warnings = tuple(await _submit_dataset(ctx, name))
+        except Problem as error:
+            problem = error
         else:
-            own = visit.service.author.department
+            own_department = ctx.department.signer.department
             if not warnings:
-                return visit.go(f"/console/catalogue/{own}/{name}")
-    draft = await _draft(visit, name)
-    typed = visit.typed
-    if visit.sent and (refused is None or refused.kind == "already-changed"):
-        visit.typed = FormData()  # the form shows what is published now
-    values = _values(visit, name, draft) | {"once": visit.once(refused)}
-    values["unsent"] = _unsent(typed, values) if refused is not None and not visit.typed else ""
-    status = 200 if refused is None else 422
-    return visit.show("publish.html", status=status, refused=refused, warnings=warnings, **values)
+                return ctx.redirect(f"/console/catalogue/{own_department}/{name}")
+    draft = await _load_draft(ctx, name)
+    form = ctx.form
+    if ctx.submitted and (problem is None or problem.kind == "edit-conflict"):
+        ctx.form = FormData()  # make the form show the published values
+    context = _build_context(ctx, name, draft) | {"idempotency_key": ctx.idempotency_key(problem)}
+    context["unsent"] = _unsent_text(form, context) if problem is not None and not ctx.form else ""
+    status = 200 if problem is None else 422
+    return ctx.render(
+        "publish_dataset.html", status=status, problem=problem, warnings=warnings, **context
+    )
 
 
-async def _draft(visit: PageContext, name: str) -> SourceProposal:
-    """Read the columns of the source. If that fails, those of the form that was sent stay."""
+async def _load_draft(ctx: PageContext, name: str) -> DatasetDraft:
+    """Read the source's columns. If that fails, fall back on those in the submitted form."""
     try:
-        return await propose_dataset(visit.service, visit.token, name)
+        return await draft_dataset(ctx.department, ctx.token, name)
     except Problem:
-        types = [each for each in visit.typed.multi_items() if each[0].startswith("type.")]
+        types = [item for item in ctx.form.multi_items() if item[0].startswith("type.")]
         if not types:
             raise
-        fields = [{"name": key.removeprefix("type."), "type": kind} for key, kind in types]
-        return SourceProposal(offer={"fields": fields}, columns={}, left_out=[])
+        fields = [
+            {"name": key.removeprefix("type."), "type": field_type} for key, field_type in types
+        ]
+        return DatasetDraft(offer={"fields": fields}, columns={}, skipped_columns=[])
 
 
-def _unsent(typed: FormData, values: dict[str, Any]) -> str:
-    """Return the typed texts that the form does not show any more, a line each."""
-    form = values["form"]
-    shown = {"title": form["title"], "description": form["description"]}
-    shown |= {f"meaning.{column.name}": column.meaning for column in values["columns"]}
+def _unsent_text(form: FormData, context: dict[str, Any]) -> str:
+    """Return the submitted texts that the form no longer shows, one per line."""
+    initial = context["initial"]
+    shown = {"title": initial["title"], "description": initial["description"]}
+    shown |= {f"meaning.{column.name}": column.meaning for column in context["columns"]}
     return "\n".join(
         f"{key.removeprefix('meaning.')}: {text}"
-        for key, text in typed.multi_items()
+        for key, text in form.multi_items()
         if text and key in shown and text != shown[key]
     )
 
 
-async def _offer(visit: PageContext, name: str) -> list[str]:
-    """Publish or change the dataset. Returns warnings about its source. Raises Problem.
+async def _submit_dataset(ctx: PageContext, name: str) -> list[str]:
+    """Publish or change the dataset, with optimistic concurrency control.
 
-    The form names the version that the person saw. If there is another one by now, nothing is
-    written: the form has all terms, and would undo what somebody else has changed.
+    The form contains the version that the user saw. If it is outdated, nothing is written, because
+    the form contains all terms and would overwrite someone else's change.
+
+    Returns:
+        Warnings about the source.
+
+    Raises:
+        Problem: The form is invalid or outdated, or the write failed.
     """
-    service, token = visit.service, visit.token
-    known = dataset(service.node.view(), service.author.department, name)
-    version, key = (str(visit.typed.get(each, "")) for each in ("version", "once"))
-    is_retry = key and service.author.first_try(token.name, key) is not None
-    if not is_retry and version != str(known.version if known else 0):
-        raise Problem("already-changed", "")
-    wanted = _wanted(visit, name, known)
+    department, token = ctx.department, ctx.token
+    dataset = get_dataset(department.node.view(), department.signer.department, name)
+    version, key = (str(ctx.form.get(field, "")) for field in ("version", "idempotency_key"))
+    is_retry = key and department.signer.first_try(token.name, key) is not None
+    if not is_retry and version != str(dataset.version if dataset else 0):
+        raise Problem("edit-conflict", "")
+    body = _parse_dataset(ctx, name, dataset)
     options = WriteOptions(wait="certified", dry_run=False, key=key or None)
     if version == "0":
-        done = await publish_dataset(service, token, wanted, options)
+        result = await publish_dataset(department, token, body, options)
     else:
-        done = await change_dataset(service, token, name, wanted, options)
-    return done.warnings
+        result = await change_dataset(department, token, name, body, options)
+    return result.warnings
 
 
-def _wanted(visit: PageContext, name: str, known: Dataset | None) -> DatasetBody:
-    """Return what was typed, with the terms of the published dataset that stay. Raises Problem."""
-    typed = visit.typed
-    check_texts(typed.values())
-    chosen = [str(each) for each in typed.getlist("field")]
-    subject = str(typed.get("subject", ""))
-    faults = {
-        name: visit._(N_("Choose one of these."))
+def _parse_dataset(ctx: PageContext, name: str, dataset: Dataset | None) -> DatasetBody:
+    """Parse the form and add the published dataset's immutable terms. Raises Problem."""
+    form = ctx.form
+    validate_characters(form.values())
+    selected = [str(item) for item in form.getlist("field")]
+    subject = str(form.get("subject", ""))
+    field_errors = {
+        name: ctx._(N_("Choose one of these."))
         for name in ("classification", "sharing")
-        if name not in typed
+        if name not in form
     }
-    if not str(typed.get("title", "")).strip():
-        faults["title"] = visit._(N_("Fill this in."))
-    if not chosen:
-        faults["field"] = visit._(N_("Choose at least one field."))
-    elif subject and subject not in chosen:
-        faults["subject"] = visit._(N_("Publish this field too, or choose another one."))
-    elif not subject and typed.get("classification") in ABOUT_PERSONS:
-        faults["subject"] = visit._(
+    if not str(form.get("title", "")).strip():
+        field_errors["title"] = ctx._(N_("Fill this in."))
+    if not selected:
+        field_errors["field"] = ctx._(N_("Choose at least one field."))
+    elif subject and subject not in selected:
+        field_errors["subject"] = ctx._(N_("Publish this field too, or choose another one."))
+    elif not subject and form.get("classification") in PERSONAL_CLASSIFICATIONS:
+        field_errors["subject"] = ctx._(
             N_("This data is about people. Choose the field that says who.")
         )
-    if faults:
-        raise faulty(faults)
+    if field_errors:
+        raise invalid_form(field_errors)
     try:
         return DatasetBody.model_validate(
             {
                 "name": name,
-                "title": str(typed.get("title", "")).strip(),
-                "description": str(typed.get("description", "")).strip(),
+                "title": str(form.get("title", "")).strip(),
+                "description": str(form.get("description", "")).strip(),
                 "fields": [
                     {
                         "name": field,
-                        "type": str(typed.get(f"type.{field}", "")),
-                        "meaning": str(typed.get(f"meaning.{field}", "")).strip(),
+                        "type": str(form.get(f"type.{field}", "")),
+                        "meaning": str(form.get(f"meaning.{field}", "")).strip(),
                     }
-                    for field in chosen
+                    for field in selected
                 ],
                 "subject_field": subject or None,
-                "classification": str(typed.get("classification", "")),
-                "sharing": str(typed.get("sharing", "")),
-                "authoritative": "authoritative" in typed,
-                "co_approvers": [str(each) for each in typed.getlist("approver") if each],
+                "classification": str(form.get("classification", "")),
+                "sharing": str(form.get("sharing", "")),
+                "authoritative": "authoritative" in form,
+                "co_approvers": [str(item) for item in form.getlist("approver") if item],
             }
-            | _fixed(known)
+            | _immutable_terms(dataset)
         )
     except ValidationError as error:
-        raise fault_of(error) from None
+        raise validation_problem(error) from None
 
 
-def _fixed(known: Dataset | None) -> dict[str, Any]:
-    """Return the terms of a published dataset that no change may touch."""
-    if known is None:
+def _immutable_terms(dataset: Dataset | None) -> dict[str, Any]:
+    """Return the terms of a published dataset that cannot be changed."""
+    if dataset is None:
         return {}
-    origins = [grant_id.hex() for grant_id in known.offer.derived_from]
-    return {"derived_from": origins, "carried": known.offer.carried}
+    origins = [grant_id.hex() for grant_id in dataset.offer.derived_from]
+    return {"derived_from": origins, "delivery": dataset.offer.delivery}
 
 
-def _values(visit: PageContext, name: str, draft: SourceProposal) -> dict[str, Any]:
-    """Return what the form shows: what was typed, else what is published, else the draft."""
-    view, own = visit.service.node.view(), visit.service.author.department
-    known = dataset(view, own, name)
-    form: dict[str, Any] = dict(draft.offer) | {"approvers": (), "authoritative": False}
+def _build_context(ctx: PageContext, name: str, draft: DatasetDraft) -> dict[str, Any]:
+    """Return the template context. Input overrides published values, which override the draft."""
+    view, own_department = ctx.department.node.view(), ctx.department.signer.department
+    dataset = get_dataset(view, own_department, name)
+    initial: dict[str, Any] = dict(draft.offer) | {"approvers": (), "authoritative": False}
     published: dict[str, Any] = {}
-    if known is not None:
-        described = parse_description(read_document(visit.service.node.store.get, known.document))
-        published = {field.name: field for field in described.fields}
-        form |= {
-            "title": described.title,
-            "description": described.description,
-            "subject_field": described.subject_field,
-            "classification": known.offer.classification,
-            "sharing": known.offer.sharing,
-            "authoritative": known.offer.authoritative,
-            "approvers": known.offer.co_approvers,
+    if dataset is not None:
+        description = parse_description(
+            read_document(ctx.department.node.store.get, dataset.document)
+        )
+        published = {field.name: field for field in description.fields}
+        initial |= {
+            "title": description.title,
+            "description": description.description,
+            "subject_field": description.subject_field,
+            "classification": dataset.offer.classification,
+            "sharing": dataset.offer.sharing,
+            "authoritative": dataset.offer.authoritative,
+            "approvers": dataset.offer.co_approvers,
         }
-    typed = visit.typed
-    if typed:
-        form |= {
-            "title": typed.get("title", ""),
-            "description": typed.get("description", ""),
-            "subject_field": typed.get("subject", ""),
-            "classification": typed.get("classification"),
-            "sharing": typed.get("sharing"),
-            "authoritative": "authoritative" in typed,
-            "approvers": typed.getlist("approver"),
+    form = ctx.form
+    if form:
+        initial |= {
+            "title": form.get("title", ""),
+            "description": form.get("description", ""),
+            "subject_field": form.get("subject", ""),
+            "classification": form.get("classification"),
+            "sharing": form.get("sharing"),
+            "authoritative": "authoritative" in form,
+            "approvers": form.getlist("approver"),
         }
-    approvers = known.offer.co_approvers if known else ()
-    standings = {each: member(view, each) for each in approvers}
-    stay = {each for each, found in standings.items() if found and found.status != "retired"}
+    approvers = dataset.offer.co_approvers if dataset else ()
+    members = {item: get_member(view, item) for item in approvers}
+    remaining = {item for item, entry in members.items() if entry and entry.status != "retired"}
     types = {field["name"]: field["type"] for field in draft.offer["fields"]}
-    types |= {field.name: field.type for field in published.values()}  # also without a source
+    # Published fields are listed even if the source is unavailable.
+    types |= {field.name: field.type for field in published.values()}
     columns = []
-    for field, kind in types.items():
-        there = published.get(field)
-        chosen = field in typed.getlist("field") if typed else there is not None
-        meaning = typed.get(f"meaning.{field}", there.meaning if there else "")
-        columns.append(OfferedColumn(field, kind, str(meaning), chosen, there is not None))
+    for field, field_type in types.items():
+        published_field = published.get(field)
+        selected = field in form.getlist("field") if form else published_field is not None
+        meaning = form.get(f"meaning.{field}", published_field.meaning if published_field else "")
+        columns.append(
+            ColumnRow(field, field_type, str(meaning), selected, published_field is not None)
+        )
     return {
         "name": name,
-        "known": known,
-        "form": form,
+        "dataset": dataset,
+        "initial": initial,
         "columns": columns,
-        "left_out": draft.left_out,
-        "renamed": draft.columns,
-        "classes": CLASSES,
-        "days": {each: setting(view, f"decide-days-{each}") for each in SHARING},
-        "accept_days": {each: setting(view, f"accept-days-{each}") for each in SHARING},
-        "others": sorted({*departments_in_force(view), *stay} - {own}),
-        "own": own,
+        "skipped_columns": draft.skipped_columns,
+        "renamed_columns": draft.columns,
+        "classifications": CLASSIFICATIONS,
+        "decide_days": {item: get_setting(view, f"decide-days-{item}") for item in SHARING_CLASSES},
+        "accept_days": {item: get_setting(view, f"accept-days-{item}") for item in SHARING_CLASSES},
+        "other_departments": sorted({*get_active_departments(view), *remaining} - {own_department}),
     }
 
 
-PAGES = (WebPage("/console/publish/{name}", _publish, roles=("steward",)),)
+PAGES = (WebPage("/console/publish/{name}", _handle_publish, roles=("steward",)),)

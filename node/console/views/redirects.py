@@ -1,38 +1,38 @@
-"""Addresses at which people arrive by chance: `/`, `/console`, and those of other products."""
+"""Entry points: `/`, `/console`, and URLs that users know from other products."""
 
-from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage
+from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
 from node.errors import LocalizedText
 from node.http.problems import Problem
 
-FIRST = {
+LANDING_PAGES = {
     "operator": "/console/node",
     "delegate": "/console/consortium",
     "auditor": "/console/oversight",
 }
-"""The page that each role opens first, where the navigation begins with another."""
+"""Landing page of each role that does not start at its first navigation entry."""
 
 
-def _first(visit: PageContext) -> PageResponse:
-    """Lead to the page of the person's role, or to the first one of the navigation."""
-    if visit.token.role in FIRST:
-        return visit.go(FIRST[visit.token.role])
-    for page in visit.menu:
-        return visit.go(page.path)
+def _redirect_to_landing_page(ctx: PageContext) -> PageResponse:
+    """Redirect to the role's landing page."""
+    if ctx.token.role in LANDING_PAGES:
+        return ctx.redirect(LANDING_PAGES[ctx.token.role])
+    for page in ctx.menu:
+        return ctx.redirect(page.path)
     raise Problem("not-found", LocalizedText("no page is for your role"))
 
 
-def _console(visit: PageContext) -> PageResponse:
-    return visit.go("/console")
+def _redirect_to_console(ctx: PageContext) -> PageResponse:
+    return ctx.redirect("/console")
 
 
-def _programs(visit: PageContext) -> PageResponse:
-    return visit.show("programs.html")
+def _show_api_help(ctx: PageContext) -> PageResponse:
+    return ctx.render("api_help.html")
 
 
 PAGES = (
-    WebPage("/console", _first),
-    WebPage("/", _console, roles=EVERYBODY),
-    WebPage("/ui", _console, roles=EVERYBODY),
-    WebPage("/docs", _programs, roles=EVERYBODY),
-    WebPage("/redoc", _programs, roles=EVERYBODY),
+    WebPage("/console", _redirect_to_landing_page),
+    WebPage("/", _redirect_to_console, roles=PUBLIC),
+    WebPage("/ui", _redirect_to_console, roles=PUBLIC),
+    WebPage("/docs", _show_api_help, roles=PUBLIC),
+    WebPage("/redoc", _show_api_help, roles=PUBLIC),
 )

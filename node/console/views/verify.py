@@ -1,8 +1,8 @@
-"""`/verify`: everybody checks a proof file in the browser, without sign-in and without an upload.
+"""`/verify`: a public page that verifies a proof file in the browser, without uploading it.
 
-The page gets the genesis file and the voter chain, and `client/browser/verify.js` does the rest.
-`/verify/copy` is the same page as one file, which works from a disk. Its policy lets it reach no
-network.
+The page fetches the genesis file and the voter chain, and `client/browser/verify.js` does the
+verification. `/verify/offline` is the same page as a single file that works from disk. Its Content
+Security Policy forbids all network access.
 """
 
 import base64
@@ -13,20 +13,20 @@ from pathlib import Path
 from markupsafe import Markup
 
 from audit.proofs.build import Unprovable
-from contracts.consortium import departments_in_force, member, node, nodes
-from contracts.vocabularies import terms_in_force
+from contracts.consortium import get_active_departments, get_active_nodes, get_member, get_node
+from contracts.vocabularies import get_current_terms
 from node.console.i18n import N_
-from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage
-from node.http.pagination import snapshot_of
+from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
+from node.http.pagination import open_snapshot
 from node.http.problems import Problem
-from node.http.routes.tlog import certified
+from node.http.routes.tlog import require_certificate
 from node.runtime.prover import prover_of
 from node.tasks.department import Department
 
-STATIC = Path(__file__).parent.parent / "static"
+STATIC_DIR = Path(__file__).parent.parent / "static"
 
-MODULES = ("verify.js", "vrf.js", "uses.js", "ring.js", "verifying.js")
-"""Scripts of the page, each after those that it imports."""
+MODULES = ("verify.js", "vrf.js", "uses.js", "ring.js", "verify-page.js")
+"""The page's scripts, in dependency order."""
 
 REASONS = {
     "truncated": N_("It ends too early."),
@@ -106,62 +106,64 @@ KINDS = {
     "key.add": N_("a new key for its records"),
     "key.recover": N_("new keys for its records in the place of all old ones"),
     "key.revoke": N_("the end of a key for its records"),
-    "node.act": N_("what an administrator did at its node"),
+    "node.admin-event": N_("what an administrator did at its node"),
     "node.move": N_("a new address of its node"),
     "node.supports": N_("the version of the rules that its node knows"),
     "policy.publish": N_("a policy that decides by itself"),
     "policy.withdraw": N_("the end of a policy"),
-    "question.answer": N_("an answer to a question"),
-    "question.ask": N_("a question to a department"),
+    "inquiry.reply": N_("an answer to a question"),
+    "inquiry.open": N_("a question to a department"),
     "subjects.index": N_("by which people find each access to their data"),
     "subjects.key": N_("a key that hides people’s names"),
     "subjects.recount": N_("how it counts the accesses that another department lists"),
 }
-"""Records of each kind in words, after "wrote this onto the ledger"."""
+"""Descriptions of record kinds, which complete the sentence about a verified record."""
 
 
-def _page(visit: PageContext) -> PageResponse:
-    genesis = visit.service.node.genesis
-    return visit.show(
+def _show_verify(ctx: PageContext) -> PageResponse:
+    genesis = ctx.department.node.genesis
+    return ctx.render(
         "verify.html",
         fingerprint=genesis.fingerprint,
-        titles=_titles(visit.service),
+        titles=_department_titles(ctx.department),
         reasons=REASONS,
         kinds=KINDS,
-        terms=_terms(visit.service),
+        terms=_vocabulary_terms(ctx.department),
     )
 
 
-def _copy(visit: PageContext) -> PageResponse:
-    style, script = (STATIC / "style.css").read_text(encoding="utf-8"), _script()
-    shown = visit.show(
-        "verify-copy.html",
-        title=visit.service.node.genesis.genesis.title,
-        fingerprint=visit.service.node.genesis.fingerprint,
-        titles=_titles(visit.service),
+def _download_offline_page(ctx: PageContext) -> PageResponse:
+    style, script = (STATIC_DIR / "style.css").read_text(encoding="utf-8"), _bundle_scripts()
+    page = ctx.render(
+        "verify_offline.html",
+        title=ctx.department.node.genesis.genesis.title,
+        fingerprint=ctx.department.node.genesis.fingerprint,
+        titles=_department_titles(ctx.department),
         reasons=REASONS,
         kinds=KINDS,
-        terms=_terms(visit.service),
-        genesis=visit.service.node.genesis.to_json().decode(),
-        voters=_voters(visit.service).decode(),
-        style=Markup(style),  # noqa: S704 (files of ours)
+        terms=_vocabulary_terms(ctx.department),
+        genesis=ctx.department.node.genesis.to_json().decode(),
+        voters=_build_voter_chain(ctx.department).decode(),
+        style=Markup(style),  # noqa: S704 (our own static files)
         script=Markup(script),  # noqa: S704
-        policy=f"default-src 'none'; script-src '{_digest(script)}'; style-src '{_digest(style)}'",
+        policy=(
+            f"default-src 'none'; script-src '{_csp_hash(script)}'; style-src '{_csp_hash(style)}'"
+        ),
     )
     disposition = ("Content-Disposition", 'attachment; filename="verify.html"')
-    return PageResponse(shown.template, shown.values, headers=(disposition,))
+    return PageResponse(page.template, page.context, headers=(disposition,))
 
 
 @cache
-def _script() -> str:
-    """Join the page's modules into one, because a page from a disk may import none.
+def _bundle_scripts() -> str:
+    """Bundle the page's modules into one script, because a page opened from disk cannot import.
 
-    The last one gets a block of its own, so that its names do not meet those of the others.
+    The last module gets its own block scope to avoid name collisions.
     """
     *imported, page = (
         "\n".join(
             line.removeprefix("export ")
-            for line in (STATIC / name).read_text(encoding="utf-8").splitlines()
+            for line in (STATIC_DIR / name).read_text(encoding="utf-8").splitlines()
             if not line.startswith("import ")
         )
         for name in MODULES
@@ -169,56 +171,60 @@ def _script() -> str:
     return "\n".join([*imported, "{", page, "}"])
 
 
-def _digest(text: str) -> str:
-    """Return the source of an inline script or style for a Content-Security-Policy."""
+def _csp_hash(text: str) -> str:
+    """Return the Content-Security-Policy hash source of an inline script or style."""
     return f"sha256-{base64.b64encode(sha256(text.encode()).digest()).decode()}"
 
 
-def _terms(service: Department) -> list[str]:
-    """Return the purposes and legal bases in force."""
-    with snapshot_of(service) as view:
-        known = terms_in_force(view)
-    return [*known.purposes, *known.legal_bases]
+def _vocabulary_terms(department: Department) -> list[str]:
+    """Return the current purposes and legal bases."""
+    with open_snapshot(department) as view:
+        vocabulary = get_current_terms(view)
+    return [*vocabulary.purposes, *vocabulary.legal_bases]
 
 
-def _titles(service: Department) -> dict[str, str]:
-    """Return the titles of departments, also by the nodes that genesis does not name."""
-    founding = service.node.genesis.genesis.departments
-    titles = {each.department: each.title for each in founding}
-    known_nodes = {each.node_id for entry in founding for each in entry.nodes}
-    with snapshot_of(service) as view:
-        for name in departments_in_force(view):
-            known = member(view, name)
-            assert known is not None, "it is in force"
-            titles[name] = known.title or name
-        for node_id in set(nodes(view)) - known_nodes:
-            later = node(view, node_id)
-            assert later is not None, "it is a member's"
-            titles[f"node {node_id.hex()[:16]}…"] = titles.get(later.department, later.department)
+def _department_titles(department: Department) -> dict[str, str]:
+    """Return department titles by name, and by node label for nodes admitted after genesis."""
+    founding = department.node.genesis.genesis.departments
+    titles = {item.department: item.title for item in founding}
+    founding_nodes = {item.node_id for entry in founding for item in entry.nodes}
+    with open_snapshot(department) as view:
+        for name in get_active_departments(view):
+            member = get_member(view, name)
+            assert member is not None, "an active department is a member"
+            titles[name] = member.title or name
+        for node_id in set(get_active_nodes(view)) - founding_nodes:
+            admitted = get_node(view, node_id)
+            assert admitted is not None, "a listed node is in the state"
+            titles[f"node {node_id.hex()[:16]}…"] = titles.get(
+                admitted.department, admitted.department
+            )
     return titles
 
 
-def _voters(service: Department) -> bytes:
-    """Make the voter chain as of the newest certificate. Raises Problem."""
-    certificate = certified(service)
+def _build_voter_chain(department: Department) -> bytes:
+    """Build the voter chain up to the latest certificate. Raises Problem."""
+    certificate = require_certificate(department)
     try:
-        with snapshot_of(service) as view:
-            return prover_of(service.node, view.reader, certificate).voters()
+        with open_snapshot(department) as view:
+            return prover_of(department.node, view.reader, certificate).voter_chain()
     except Unprovable as error:
         raise Problem("not-found", f"{error}: {error.remedy}") from None
 
 
-def _genesis_file(visit: PageContext) -> PageResponse:
-    return PageResponse(file=visit.service.node.genesis.to_json(), kind="application/json")
+def _serve_genesis(ctx: PageContext) -> PageResponse:
+    return PageResponse(
+        content=ctx.department.node.genesis.to_json(), media_type="application/json"
+    )
 
 
-def _voters_file(visit: PageContext) -> PageResponse:
-    return PageResponse(file=_voters(visit.service), kind="application/json")
+def _serve_voter_chain(ctx: PageContext) -> PageResponse:
+    return PageResponse(content=_build_voter_chain(ctx.department), media_type="application/json")
 
 
 PAGES = (
-    WebPage("/verify", _page, roles=EVERYBODY),
-    WebPage("/verify/copy", _copy, roles=EVERYBODY),
-    WebPage("/verify/genesis.json", _genesis_file, roles=EVERYBODY),
-    WebPage("/verify/voters.json", _voters_file, roles=EVERYBODY),
+    WebPage("/verify", _show_verify, roles=PUBLIC),
+    WebPage("/verify/offline", _download_offline_page, roles=PUBLIC),
+    WebPage("/verify/genesis.json", _serve_genesis, roles=PUBLIC),
+    WebPage("/verify/voters.json", _serve_voter_chain, roles=PUBLIC),
 )

@@ -1,9 +1,9 @@
-"""Bulk routes: streams of receipts and acknowledgements for exchanges that took place elsewhere.
+"""Bulk routes: streams of receipts and acknowledgements for exchanges made outside the nodes.
 
-A body is NDJSON (`application/x-ndjson`, one object a line) or a sequence of MessagePack maps
-(`application/msgpack`), of any length. The node reads it as fast as its records are certified. The
-software that carries out the exchange knows the content. It makes the commitments, with its own
-blindings.
+A body is NDJSON (`application/x-ndjson`, one object per line) or a sequence of MessagePack maps
+(`application/msgpack`), of any length. The node applies backpressure: it reads only as fast as its
+records are certified. The software that performed the exchange knows the content, so it computes
+the commitments with its own blindings.
 """
 
 import asyncio
@@ -21,15 +21,21 @@ from msgspec import Meta
 from pydantic import BaseModel
 
 from contracts.exchanges import Acknowledgement, Receipt
-from contracts.grants import grant
-from contracts.limits import stepped, stepped_bytes
+from contracts.grants import get_grant
+from contracts.limits import round_up_bytes, round_up_count
 from contracts.state import View
 from ledger.codec import encode
 from node.credentials.tokens import Token
-from node.exchange.bulk import Bulk, Interrupted, Outcome, RefusedInStream, StreamEntry
+from node.exchange.bulk import (
+    BulkImporter,
+    ImportInterrupted,
+    ImportResult,
+    RefusedStreamEntry,
+    StreamEntry,
+)
 from node.exchange.response_builder import NO_SUBJECTS
-from node.http.authorization import App, ServiceDep
-from node.http.media import BYTES_TYPE, taking
+from node.http.authorization import App, DepartmentDep
+from node.http.media import BYTES_TYPE, consumes
 from node.http.problems import Problem
 from node.http.routes.exchanges import check_scope
 from node.http.routing import StrictRoute
@@ -38,19 +44,19 @@ from node.tasks.department import Department
 router = APIRouter(prefix="/bulk", tags=["exchanges"], route_class=StrictRoute)
 
 ENTRY_BYTES_MAX = 4_096
-"""Limit of one line, and of one MessagePack map."""
+"""Maximum size of one line or one MessagePack map."""
 
 ENTRY_BYTES_MIN = 256
-"""An entry has at least four digests of 64 characters. Shorter pieces are malformed."""
+"""An entry has at least four 64-character digests, so shorter frames are malformed."""
 
-PART_ENTRIES = 256
-"""Limit of the entries that are parsed at once, before other requests continue."""
+BATCH_ENTRIES = 256
+"""Maximum entries parsed in one batch before yielding to other requests."""
 
 MALFORMED_MAX = 100
-"""Malformed entries after which the node stops reading a stream: each takes long to explain."""
+"""The node abandons a stream with more malformed entries, because each is slow to diagnose."""
 
-_TOO_LONG = f"an entry has more than {ENTRY_BYTES_MAX} bytes"
-_TOO_MANY = f"more than {MALFORMED_MAX} entries are malformed; nothing is read from here on"
+_TOO_LONG = f"an entry exceeds {ENTRY_BYTES_MAX} bytes"
+_TOO_MANY = f"more than {MALFORMED_MAX} entries are malformed; the rest of the stream was not read"
 
 NDJSON = "application/x-ndjson"
 MSGPACK = "application/msgpack"
@@ -61,7 +67,7 @@ _Count: TypeAlias = Annotated[int, Meta(ge=0, lt=2**53)]
 
 
 class BulkEntry(msgspec.Struct, forbid_unknown_fields=True, frozen=True, gc=False):
-    """One exchange. Its digests are commitments (`contracts.exchanges`)."""
+    """One exchange. `request` and `response` are commitments (`contracts.exchanges`)."""
 
     exchange_id: _Digest
     grant_id: _Digest
@@ -70,9 +76,11 @@ class BulkEntry(msgspec.Struct, forbid_unknown_fields=True, frozen=True, gc=Fals
 
 
 class ReceiptEntry(BulkEntry, forbid_unknown_fields=True, frozen=True, gc=False):
-    """The provider's half of an exchange. Its receipt rounds the numbers up (`contracts.limits`).
+    """The provider's receipt for an exchange. Its counts are rounded up (`contracts.limits`).
 
-    rows, subjects: left out if not known. subjects_root: Merkle root of the blinded tags, if any.
+    Attributes:
+        rows, subjects: Omitted if unknown.
+        subjects_root: Merkle root of the blinded subject tags, if any.
     """
 
     case: _Digest
@@ -82,320 +90,340 @@ class ReceiptEntry(BulkEntry, forbid_unknown_fields=True, frozen=True, gc=False)
     subjects_root: _Digest = NO_SUBJECTS.hex()
 
 
-_Form = TypeVar("_Form", bound=BulkEntry)
+_Entry = TypeVar("_Entry", bound=BulkEntry)
 
 
 class RefusedEntry(BaseModel):
-    """An entry that is not on the ledger. place: its number in the stream, from 1."""
+    """An entry that was not recorded. `position` is its 1-based index in the stream."""
 
-    place: int
+    position: int
     code: str
     detail: str
 
 
 class BulkResult(BaseModel):
-    """The outcome of a stream. received = accepted + known + refused."""
+    """The outcome of a stream: received = accepted + duplicates + refused."""
 
     received: int
     accepted: int
-    known: int
+    duplicates: int
     refused: int
     refusals: list[RefusedEntry]
 
 
-_Parse: TypeAlias = Callable[[int, Sequence[bytes]], list[StreamEntry | RefusedInStream]]
-"""Parses pieces into entries. Takes the number of the first piece in the stream. Blocks."""
+_Parse: TypeAlias = Callable[[int, Sequence[bytes]], list[StreamEntry | RefusedStreamEntry]]
+"""Parses frames into entries, given the stream position of the first frame. Blocks."""
 
-_Cut: TypeAlias = AsyncIterator[tuple[list[bytes], str]]
-"""A stream, cut into pieces of one entry each. Each part comes with the fault after it, if any."""
+_Frames: TypeAlias = AsyncIterator[tuple[list[bytes], str]]
+"""Batches of frames, one frame per entry. Each batch comes with the error after it, or ""."""
 
 
-@router.post("/receipts", openapi_extra=taking(NDJSON, MSGPACK, BYTES_TYPE))
-async def bulk_receipts(service: ServiceDep, token: App, request: Request) -> BulkResult:
-    """Record receipts of exchanges that this provider carried out itself, from a stream.
+@router.post("/receipts", openapi_extra=consumes(NDJSON, MSGPACK, BYTES_TYPE))
+async def import_receipts(department: DepartmentDep, token: App, request: Request) -> BulkResult:
+    """Record a stream of receipts for exchanges that this provider performed itself.
 
-    If the stream is interrupted, send it again: to this node at once, or to another node of the
-    department after two minutes.
+    If the stream is interrupted, send it again: immediately to this node, or after two minutes to
+    another node of the department.
     """
     decode = _decoder(request, ReceiptEntry)
 
-    def parse(place: int, pieces: Sequence[bytes]) -> list[StreamEntry | RefusedInStream]:
-        return _parsed(place, pieces, decode, _receipts)
+    def parse(position: int, frames: Sequence[bytes]) -> list[StreamEntry | RefusedStreamEntry]:
+        return _parse_frames(position, frames, decode, _build_receipts)
 
-    return await _take(service, service.bulk_receipts, request, parse, token)
+    return await _ingest(department, department.bulk_receipts, request, parse, token)
 
 
-@router.post("/acknowledgements", openapi_extra=taking(NDJSON, MSGPACK, BYTES_TYPE))
-async def bulk_acknowledgements(service: ServiceDep, token: App, request: Request) -> BulkResult:
+@router.post("/acknowledgements", openapi_extra=consumes(NDJSON, MSGPACK, BYTES_TYPE))
+async def import_acknowledgements(
+    department: DepartmentDep, token: App, request: Request
+) -> BulkResult:
     """Record this consumer's acknowledgements of exchanges that have a receipt on the ledger."""
     decode = _decoder(request, BulkEntry)
 
-    def made(place: int, entries: Sequence[BulkEntry]) -> list[StreamEntry | RefusedInStream]:
-        return _acknowledgements(service, place, entries)
+    def build(
+        position: int, entries: Sequence[BulkEntry]
+    ) -> list[StreamEntry | RefusedStreamEntry]:
+        return _build_acknowledgements(department, position, entries)
 
-    def parse(place: int, pieces: Sequence[bytes]) -> list[StreamEntry | RefusedInStream]:
-        return _parsed(place, pieces, decode, made)
+    def parse(position: int, frames: Sequence[bytes]) -> list[StreamEntry | RefusedStreamEntry]:
+        return _parse_frames(position, frames, decode, build)
 
-    return await _take(service, service.bulk_acknowledgements, request, parse, token)
+    return await _ingest(department, department.bulk_acknowledgements, request, parse, token)
 
 
-async def _take(
-    service: Department, bulk: Bulk, request: Request, parse: _Parse, token: Token
+async def _ingest(
+    department: Department, bulk: BulkImporter, request: Request, parse: _Parse, token: Token
 ) -> BulkResult:
-    cut = _lines if _form(request) == NDJSON else _messages
+    split = _split_lines if _media_type(request) == NDJSON else _split_msgpack
 
-    async def entries() -> AsyncIterator[list[StreamEntry | RefusedInStream]]:
-        place, malformed = 1, 0
-        async for pieces, fault in cut(request.stream()):
-            if not service.tokens.still_count(token, service.node.clock.now_ms()):
-                raise Problem("unknown-token", f"{token.name} has ended during the stream")
-            for start in range(0, len(pieces), PART_ENTRIES):
-                part = pieces[start : start + PART_ENTRIES]
-                parsed = await asyncio.to_thread(parse, place, part)
-                yield _in_scope(service, token, parsed)
-                place += len(part)
-                codes = [each.code for each in parsed if type(each) is RefusedInStream]
+    async def entries() -> AsyncIterator[list[StreamEntry | RefusedStreamEntry]]:
+        position, malformed = 1, 0
+        async for frames, framing_error in split(request.stream()):
+            if not department.tokens.still_count(token, department.node.clock.now_ms()):
+                raise Problem(
+                    "unknown-token", f"token {token.name} became invalid during the stream"
+                )
+            for start in range(0, len(frames), BATCH_ENTRIES):
+                batch = frames[start : start + BATCH_ENTRIES]
+                parsed = await asyncio.to_thread(parse, position, batch)
+                yield _enforce_scope(department, token, parsed)
+                position += len(batch)
+                codes = [each.code for each in parsed if type(each) is RefusedStreamEntry]
                 malformed += codes.count("malformed-entry")
                 if malformed > MALFORMED_MAX:
-                    yield [RefusedInStream(place, "malformed-entry", _TOO_MANY)]
+                    yield [RefusedStreamEntry(position, "malformed-entry", _TOO_MANY)]
                     return
-            if fault:
-                yield [RefusedInStream(place, "malformed-entry", fault)]
-                place, malformed = place + 1, malformed + 1
+            if framing_error:
+                yield [RefusedStreamEntry(position, "malformed-entry", framing_error)]
+                position, malformed = position + 1, malformed + 1
 
-    parts = entries()
-    begun = await anext(parts, None)  # a stream that sends nothing keeps no other out
+    batches = entries()
+    first_batch = await anext(batches, None)  # an idle stream must not lock out others
     if bulk.is_busy(token.name):
-        raise Problem("busy", "another stream of this app is under way", retry_after_ms=5_000)
+        raise Problem(
+            "busy", "this application already has a stream in progress", retry_after_ms=5_000
+        )
 
-    async def whole() -> AsyncIterator[list[StreamEntry | RefusedInStream]]:
-        if begun is not None:
-            yield begun
-        async for part in parts:
-            yield part
+    async def all_batches() -> AsyncIterator[list[StreamEntry | RefusedStreamEntry]]:
+        if first_batch is not None:
+            yield first_batch
+        async for batch in batches:
+            yield batch
 
     try:
-        outcome: Outcome = await bulk.take(whole(), actor=token.name)
-    except Interrupted as error:
+        outcome: ImportResult = await bulk.import_stream(all_batches(), actor=token.name)
+    except ImportInterrupted as error:
         raise Problem("unknown-outcome", str(error), retry_after_ms=1_000) from None
     return BulkResult(
         received=outcome.received,
         accepted=outcome.accepted,
-        known=outcome.known,
+        duplicates=outcome.known,
         refused=outcome.refused,
         refusals=[
-            RefusedEntry(place=each.place, code=each.code, detail=each.detail)
-            for each in outcome.shown
+            RefusedEntry(position=each.position, code=each.code, detail=each.detail)
+            for each in outcome.listed_refusals
         ],
     )
 
 
-# Conversion of pieces to entries.
+# Parsing: frames to entries.
 
 
-def _in_scope(
-    service: Department, token: Token, entries: list[StreamEntry | RefusedInStream]
-) -> list[StreamEntry | RefusedInStream]:
-    """Refuse the entries whose grants the token may not use. Returns all entries in their order."""
+def _enforce_scope(
+    department: Department, token: Token, entries: list[StreamEntry | RefusedStreamEntry]
+) -> list[StreamEntry | RefusedStreamEntry]:
+    """Replace entries whose grant is outside the token's scope with refusals, preserving order."""
     if not token.datasets:
         return entries
-    view = service.node.view()
+    view = department.node.view()
     grants = dict.fromkeys(entry.grant_id for entry in entries if isinstance(entry, StreamEntry))
-    refusals = {grant_id: _outside(view, token, grant_id) for grant_id in grants}
-    made: list[StreamEntry | RefusedInStream] = []
+    refusals = {grant_id: _scope_error(view, token, grant_id) for grant_id in grants}
+    results: list[StreamEntry | RefusedStreamEntry] = []
     for entry in entries:
         refusal = refusals[entry.grant_id] if isinstance(entry, StreamEntry) else None
-        made.append(entry if refusal is None else RefusedInStream(entry.place, *refusal))
-    return made
+        results.append(entry if refusal is None else RefusedStreamEntry(entry.position, *refusal))
+    return results
 
 
-def _outside(view: View, token: Token, grant_id: bytes) -> tuple[str, str] | None:
-    """Return code and detail if a limited token may not use a grant, else None.
+def _scope_error(view: View, token: Token, grant_id: bytes) -> tuple[str, str] | None:
+    """Return the error code and detail if a scoped token may not use a grant, else None.
 
-    An unknown grant is refused too: it may become known before the record is made.
+    An unknown grant is also refused, because it could appear before the record is built.
     """
-    known = grant(view, grant_id)
-    if known is None:
+    grant_state = get_grant(view, grant_id)
+    if grant_state is None:
         return "unknown-grant", grant_id.hex()
     try:
-        check_scope(token, f"{known.request.provider}/{known.request.dataset}")
+        check_scope(token, f"{grant_state.request.provider}/{grant_state.request.dataset}")
     except Problem as problem:
         return "outside-scope", problem.detail
     return None
 
 
-def _form(request: Request) -> str:
-    """Return the stream's media type, NDJSON for bytes of no named type. Raises Problem."""
-    form = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-    if form == BYTES_TYPE:
+def _media_type(request: Request) -> str:
+    """Return the stream's media type. Untyped bytes count as NDJSON."""
+    media_type = request.headers.get("content-type", "").partition(";")[0].strip().lower()
+    if media_type == BYTES_TYPE:
         return NDJSON
-    if form not in (NDJSON, MSGPACK):
-        raise Problem("invalid-request", f"the body is {NDJSON} or {MSGPACK}")
-    return form
+    if media_type not in (NDJSON, MSGPACK):
+        raise Problem("invalid-request", f"the Content-Type must be {NDJSON} or {MSGPACK}")
+    return media_type
 
 
-def _decoder(request: Request, form: type[_Form]) -> Callable[[Sequence[bytes]], list[_Form]]:
-    """Make the decoder of a stream's pieces. It raises ValueError for a piece of another form."""
-    if _form(request) == NDJSON:
-        line = msgspec.json.Decoder(form).decode
-        return lambda pieces: [line(piece) for piece in pieces]
-    alone = msgspec.msgpack.Decoder(form).decode
-    together = msgspec.msgpack.Decoder(list[form]).decode  # type: ignore[valid-type]
+def _decoder(
+    request: Request, entry_type: type[_Entry]
+) -> Callable[[Sequence[bytes]], list[_Entry]]:
+    """Return a decoder for the stream's frames, which raises ValueError for an invalid frame."""
+    if _media_type(request) == NDJSON:
+        decode_line = msgspec.json.Decoder(entry_type).decode
+        return lambda frames: [decode_line(frame) for frame in frames]
+    decode_one = msgspec.msgpack.Decoder(entry_type).decode
+    decode_many = msgspec.msgpack.Decoder(list[entry_type]).decode  # type: ignore[valid-type]
 
-    def decode(pieces: Sequence[bytes]) -> list[_Form]:
-        if len(pieces) == 1:
-            return [alone(pieces[0])]
-        return together(b"".join([_ARRAY, len(pieces).to_bytes(4, "big"), *pieces]))
+    def decode(frames: Sequence[bytes]) -> list[_Entry]:
+        if len(frames) == 1:
+            return [decode_one(frames[0])]
+        return decode_many(b"".join([_ARRAY, len(frames).to_bytes(4, "big"), *frames]))
 
     return decode
 
 
 _ARRAY = b"\xdd"
-"""The first byte of a MessagePack array. Its length in four bytes and its values follow."""
+"""MessagePack's array 32 marker, which is followed by a four-byte length and the elements."""
 
 
-def _parsed(
-    place: int,
-    pieces: Sequence[bytes],
-    decode: Callable[[Sequence[bytes]], list[_Form]],
-    made: Callable[[int, Sequence[_Form]], list[StreamEntry | RefusedInStream]],
-) -> list[StreamEntry | RefusedInStream]:
-    """Parse pieces into entries. place: number of the first piece in the stream.
+def _parse_frames(
+    position: int,
+    frames: Sequence[bytes],
+    decode: Callable[[Sequence[bytes]], list[_Entry]],
+    build: Callable[[int, Sequence[_Entry]], list[StreamEntry | RefusedStreamEntry]],
+) -> list[StreamEntry | RefusedStreamEntry]:
+    """Parse frames into entries. `position` is the stream position of the first frame.
 
-    If a piece is malformed, each piece is parsed by itself, to name the malformed ones.
+    If the batch fails, each frame is parsed separately to identify the malformed ones.
     """
     try:
-        if max(map(len, pieces)) > ENTRY_BYTES_MAX:
+        if max(map(len, frames)) > ENTRY_BYTES_MAX:
             raise ValueError(_TOO_LONG)
-        return made(place, decode(pieces))
+        return build(position, decode(frames))
     except (ValueError, RecursionError) as error:
-        if len(pieces) == 1:
-            return [RefusedInStream(place, "malformed-entry", str(error)[:300])]
-    alone = [_parsed(place + at, [piece], decode, made) for at, piece in enumerate(pieces)]
-    return [entry for entries in alone for entry in entries]
+        if len(frames) == 1:
+            return [RefusedStreamEntry(position, "malformed-entry", str(error)[:300])]
+    singly = [
+        _parse_frames(position + offset, [frame], decode, build)
+        for offset, frame in enumerate(frames)
+    ]
+    return [entry for entries in singly for entry in entries]
 
 
-_HALF = ("exchange_id", "grant_id", "request", "response")
+_COMMON_FIELDS = ("exchange_id", "grant_id", "request", "response")
 
 
-def _receipts(place: int, entries: Sequence[ReceiptEntry]) -> list[StreamEntry | RefusedInStream]:
-    made: list[StreamEntry | RefusedInStream] = []
+def _build_receipts(
+    position: int, entries: Sequence[ReceiptEntry]
+) -> list[StreamEntry | RefusedStreamEntry]:
+    results: list[StreamEntry | RefusedStreamEntry] = []
     for entry, (exchange_id, grant_id, request, response, case, subjects_root) in zip(
-        entries, _digests(entries, *_HALF, "case", "subjects_root"), strict=True
+        entries, _digests(entries, *_COMMON_FIELDS, "case", "subjects_root"), strict=True
     ):
         item = Receipt(
             exchange_id,
             request,
             response,
             case,
-            0 if entry.rows is None else stepped(entry.rows),
-            stepped_bytes(entry.size_bytes),
-            0 if entry.subjects is None else stepped(entry.subjects),
+            0 if entry.rows is None else round_up_count(entry.rows),
+            round_up_bytes(entry.size_bytes),
+            0 if entry.subjects is None else round_up_count(entry.subjects),
             subjects_root,
         )
-        made.append(StreamEntry(place + len(made), grant_id, item, encode(item)))
-    return made
+        results.append(StreamEntry(position + len(results), grant_id, item, encode(item)))
+    return results
 
 
-def _acknowledgements(
-    service: Department, place: int, entries: Sequence[BulkEntry]
-) -> list[StreamEntry | RefusedInStream]:
-    """Make acknowledgements. Blocks.
+def _build_acknowledgements(
+    department: Department, position: int, entries: Sequence[BulkEntry]
+) -> list[StreamEntry | RefusedStreamEntry]:
+    """Build acknowledgements. Blocks.
 
-    The node indexes receipts only of grants that its department holds.
+    The node only indexes receipts for grants whose consumer is its own department.
     """
-    view, own = service.node.view(), service.author.department
-    digests = list(_digests(entries, *_HALF))
-    grants = {grant_id: grant(view, grant_id) for grant_id in {each[1] for each in digests}}
-    made: list[StreamEntry | RefusedInStream] = []
+    view, consumer = department.node.view(), department.signer.department
+    digests = list(_digests(entries, *_COMMON_FIELDS))
+    grants = {grant_id: get_grant(view, grant_id) for grant_id in {each[1] for each in digests}}
+    results: list[StreamEntry | RefusedStreamEntry] = []
     for exchange_id, grant_id, request, response in digests:
-        number, known = place + len(made), grants[grant_id]
-        if known is not None and known.consumer != own:
-            detail = f"{known.consumer} holds this grant"
-            made.append(RefusedInStream(number, "not-the-consumer", detail))
+        number, grant_state = position + len(results), grants[grant_id]
+        if grant_state is not None and grant_state.consumer != consumer:
+            detail = f"the consumer of this grant is {grant_state.consumer}"
+            results.append(RefusedStreamEntry(number, "not-the-consumer", detail))
             continue
-        receipt_record = service.bulk_acknowledgements.receipt_record(grant_id, exchange_id)
+        receipt_record = department.bulk_acknowledgements.find_receipt_record(grant_id, exchange_id)
         if receipt_record is None:
-            made.append(RefusedInStream(number, "no-receipt", "the provider has not receipted it"))
+            results.append(RefusedStreamEntry(number, "no-receipt", "the exchange has no receipt"))
         else:
             item = Acknowledgement(exchange_id, receipt_record, request, response)
-            made.append(StreamEntry(number, grant_id, item, encode(item)))
-    return made
+            results.append(StreamEntry(number, grant_id, item, encode(item)))
+    return results
 
 
 def _digests(entries: Sequence[BulkEntry], *names: str) -> Iterator[tuple[bytes, ...]]:
-    """Return these fields of each entry, as 32 bytes each. Raises ValueError if a field is not
-    hexadecimal in lower case."""
+    """Decode the named fields of each entry into 32 bytes each.
+
+    Raises:
+        ValueError: A field is not lower-case hexadecimal.
+    """
     joined = "".join(chain.from_iterable(map(attrgetter(*names), entries)))
     value = bytes.fromhex(joined)
     if value.hex() != joined:
-        raise ValueError("a digest is 64 hexadecimal digits in lower case")
+        raise ValueError("a digest must be 64 lower-case hexadecimal digits")
     return Struct("32s" * len(names)).iter_unpack(value)
 
 
-# Cutting of streams into pieces.
+# Framing: byte streams to frames.
 #
-# This runs on the event loop. So a chunk is cut no further once more than `MALFORMED_MAX` of its
-# pieces are too short for an entry. Nobody reads the rest of such a stream.
+# This runs on the event loop, so splitting stops once a chunk has more than `MALFORMED_MAX` frames
+# that are too short to be entries. The rest of such a stream is never read.
 
 _LINE = re.compile(rb"\S[^\n]*")
-"""A line that is not empty."""
+"""Matches a non-empty line."""
 
 
-async def _lines(stream: AsyncIterator[bytes]) -> _Cut:
-    """Cut a stream into lines, without empty ones. Skips the rest of a line that is too long."""
-    rest = b""
+async def _split_lines(stream: AsyncIterator[bytes]) -> _Frames:
+    """Split a stream into non-empty lines. Skips the rest of an overlong line."""
+    remainder = b""
     skipping = False
     async for chunk in stream:
-        data = rest + chunk
+        data = remainder + chunk
         if skipping:
             _, end, data = data.partition(b"\n")
             skipping = not end
-        whole = data.rfind(b"\n") + 1
-        rest, fault = data[whole:], ""
-        if len(rest) > ENTRY_BYTES_MAX:
-            rest, fault, skipping = b"", _TOO_LONG, True
+        lines_end = data.rfind(b"\n") + 1
+        remainder, framing_error = data[lines_end:], ""
+        if len(remainder) > ENTRY_BYTES_MAX:
+            remainder, framing_error, skipping = b"", _TOO_LONG, True
         lines: list[bytes] = []
-        short = 0
-        for found in _LINE.finditer(data, 0, whole):
-            lines.append(found[0])
-            short += len(found[0]) < ENTRY_BYTES_MIN
-            if short > MALFORMED_MAX:
+        short_count = 0
+        for match in _LINE.finditer(data, 0, lines_end):
+            lines.append(match[0])
+            short_count += len(match[0]) < ENTRY_BYTES_MIN
+            if short_count > MALFORMED_MAX:
                 break
-        yield lines, fault
-    if rest.strip():
-        yield [rest], ""
+        yield lines, framing_error
+    if remainder.strip():
+        yield [remainder], ""
 
 
-async def _messages(stream: AsyncIterator[bytes]) -> _Cut:
-    """Cut a stream into MessagePack values. Stops at damage and at a value that is too long to
-    keep, because the next value's start is unknown then."""
-    rest = b""
+async def _split_msgpack(stream: AsyncIterator[bytes]) -> _Frames:
+    """Split a stream into MessagePack values.
+
+    Stops at a corrupt or oversized value, because the start of the next one is then unknown.
+    """
+    remainder = b""
     async for chunk in stream:
-        data = rest + chunk
-        ends, fault = _ends(data)
-        rest = data[ends[-1] :]
-        if not fault and len(rest) > ENTRY_BYTES_MAX:
-            fault = _TOO_LONG
-        if fault:
-            fault = f"the stream is not MessagePack from here on: {fault}"
-        yield [data[start:end] for start, end in pairwise(ends)], fault
-        if fault:
+        data = remainder + chunk
+        ends, framing_error = _find_boundaries(data)
+        remainder = data[ends[-1] :]
+        if not framing_error and len(remainder) > ENTRY_BYTES_MAX:
+            framing_error = _TOO_LONG
+        if framing_error:
+            framing_error = f"invalid MessagePack from this position on: {framing_error}"
+        yield [data[start:end] for start, end in pairwise(ends)], framing_error
+        if framing_error:
             return
-    if rest:
-        yield [rest], ""
+    if remainder:
+        yield [remainder], ""
 
 
-def _ends(data: bytes) -> tuple[list[int], str]:
-    """Return where the MessagePack values in `data` end, after 0, and the fault of the next one."""
+def _find_boundaries(data: bytes) -> tuple[list[int], str]:
+    """Return the boundaries of the MessagePack values in `data`, from 0, and any later error."""
     unpacker = msgpack.Unpacker(max_buffer_size=len(data))
     unpacker.feed(data)
-    ends, short = [0], 0
+    ends, short_count = [0], 0
     try:
-        while short <= MALFORMED_MAX:
+        while short_count <= MALFORMED_MAX:
             unpacker.skip()
             ends.append(unpacker.tell())
-            short += ends[-1] - ends[-2] < ENTRY_BYTES_MIN
+            short_count += ends[-1] - ends[-2] < ENTRY_BYTES_MIN
         return ends, ""
     except msgpack.OutOfData:
         return ends, ""

@@ -1,45 +1,40 @@
-"""Routes of the catalogue."""
+"""Catalogue routes: datasets, the calendar and the vocabulary."""
 
 from typing import Annotated, Any
 
 from fastapi import APIRouter, Path, Query
 
 from contracts import catalogue
-from contracts.calendars import Calendar, calendar_in_force
-from contracts.catalogue import SourceField, dataset, parse_description
+from contracts.calendars import Calendar
+from contracts.calendars import get_calendar as calendar_in_force
+from contracts.catalogue import SourceField, parse_description
+from contracts.catalogue import get_dataset as dataset
 from contracts.shared_documents import DocumentKind, DocumentPublish
-from contracts.vocabularies import Term, Vocabulary, terms_in_force
+from contracts.vocabularies import Term, Vocabulary, get_current_terms
 from ledger import store_keys
 from ledger.codec import Format, encode
 from ledger.store_keys import read_document
 from node.credentials.tokens import Token
-from node.http.authorization import Reader, ServiceDep, Steward
-from node.http.pagination import (
-    Consistent,
-    CursorQuery,
-    LimitQuery,
-    dataset_view,
-    page,
-    plain,
-    snapshot_of,
-)
+from node.http.authorization import DepartmentDep, Reader, Steward
+from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
 from node.http.parameters import check_departments
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
     CalendarBody,
     DatasetBody,
+    DatasetDraft,
     DatasetPage,
     DatasetView,
     Decision,
     DryRunResult,
     Name,
-    OfferVerdict,
+    PublishDryRunResult,
     PublishResult,
-    SourceProposal,
     VocabularyBody,
     WriteResult,
 )
+from node.http.serializers import dataset_view, to_jsonable
 from node.http.submit import Options, WriteOptions, write
 from node.sources.base import SourceMisbehaved, SourceUnavailable
 from node.sources.schema_inference import proposed
@@ -53,193 +48,202 @@ _PREFIX = store_keys.STATE_VALUE + b"dataset/"
 
 
 @router.get("/calendar", dependencies=[Consistent])
-def calendar(service: ServiceDep, _: Reader) -> dict[str, Any]:
-    """Get the calendar in force. Time limits count its working days."""
-    value: dict[str, Any] = plain(calendar_in_force(service.node.view()))
+def get_calendar(department: DepartmentDep, _: Reader) -> dict[str, Any]:
+    """Get the current calendar. Deadlines are counted in its working days."""
+    value: dict[str, Any] = to_jsonable(calendar_in_force(department.node.view()))
     return value
 
 
 @router.post("/documents/calendar", status_code=201)
 async def publish_calendar(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
-    wanted: CalendarBody,
+    payload: CalendarBody,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Publish a calendar that the consortium may adopt by a proposal."""
+    """Publish a calendar, which the consortium can then adopt by a proposal."""
     document = Calendar(
-        title=wanted.title,
-        utc_offset=wanted.utc_offset,
-        weekend=tuple(wanted.weekend),
-        holidays=tuple(wanted.holidays),
-        working_days=tuple(wanted.working_days),
+        title=payload.title,
+        utc_offset=payload.utc_offset,
+        weekend=tuple(payload.weekend),
+        holidays=tuple(payload.holidays),
+        working_days=tuple(payload.working_days),
     )
-    return await _put_forward(service, token, options, "calendar", document)
+    return await _publish_document(department, token, options, "calendar", document)
 
 
 @router.post("/documents/vocabulary", status_code=201)
 async def publish_vocabulary(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
-    wanted: VocabularyBody,
+    payload: VocabularyBody,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Publish a vocabulary that the consortium may adopt by a proposal."""
+    """Publish a vocabulary, which the consortium can then adopt by a proposal."""
     purposes, legal_bases = (
         tuple(Term(term.name, term.broader, term.meaning) for term in terms)
-        for terms in (wanted.purposes, wanted.legal_bases)
+        for terms in (payload.purposes, payload.legal_bases)
     )
-    document = Vocabulary(wanted.title, purposes, legal_bases)
-    return await _put_forward(service, token, options, "vocabulary", document)
+    document = Vocabulary(payload.title, purposes, legal_bases)
+    return await _publish_document(department, token, options, "vocabulary", document)
 
 
-async def _put_forward(
-    service: ServiceDep, token: Token, options: WriteOptions, kind: DocumentKind, document: Format
+async def _publish_document(
+    department: Department,
+    token: Token,
+    options: WriteOptions,
+    kind: DocumentKind,
+    document: Format,
 ) -> WriteResult | DryRunResult:
     body = DocumentPublish(kind)
     return await write(
-        service, token, options, kind="document.publish", body=body, document=encode(document)
+        department, token, options, kind="document.publish", body=body, document=encode(document)
     )
 
 
 @router.get("/vocabulary", dependencies=[Consistent])
-def vocabulary(service: ServiceDep, _: Reader) -> dict[str, Any]:
-    """Get the purposes and legal bases that a request for a grant may name now."""
-    value: dict[str, Any] = plain(terms_in_force(service.node.view()))
+def get_vocabulary(department: DepartmentDep, _: Reader) -> dict[str, Any]:
+    """Get the purposes and legal bases that a grant request may currently use."""
+    value: dict[str, Any] = to_jsonable(get_current_terms(department.node.view()))
     return value
 
 
 @router.get("/datasets", dependencies=[Consistent])
 def list_datasets(
-    service: ServiceDep,
+    department: DepartmentDep,
     _: Reader,
     publisher: Annotated[Name | None, Query()] = None,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
 ) -> DatasetPage:
-    """List the datasets of the catalogue, by publisher and name."""
+    """List the datasets in the catalogue, ordered by publisher and name."""
     prefix = _PREFIX if publisher is None else _PREFIX + publisher.encode() + b"/"
-    with snapshot_of(service) as view:
+    with open_snapshot(department) as view:
         check_departments(view, publisher)
 
         def parse(key: bytes, _: bytes) -> DatasetView:
-            department, name = key.removeprefix(_PREFIX).decode("ascii").split("/")
-            known = dataset(view, department, name)
-            assert known is not None
-            return dataset_view(known)
+            owner, name = key.removeprefix(_PREFIX).decode("ascii").split("/")
+            entry = dataset(view, owner, name)
+            assert entry is not None
+            return dataset_view(entry)
 
-        items, following = page(service, view, prefix, cursor, limit, parse)
-    return DatasetPage(items=items, next=following)
+        items, next_cursor = paginate(department, view, prefix, cursor, limit, parse)
+    return DatasetPage(items=items, next=next_cursor)
 
 
 @router.get("/datasets/{publisher}/{name}", dependencies=[Consistent])
-def show_dataset(
-    service: ServiceDep, _: Reader, publisher: NamePath, name: NamePath
+def get_dataset(
+    department: DepartmentDep, _: Reader, publisher: NamePath, name: NamePath
 ) -> DatasetView:
     """Get one dataset."""
-    known = dataset(service.node.view(), publisher, name)
-    if known is None:
+    entry = dataset(department.node.view(), publisher, name)
+    if entry is None:
         raise Problem("not-found", f"there is no dataset {publisher}/{name}")
-    return dataset_view(known)
+    return dataset_view(entry)
 
 
 @router.get("/datasets/{publisher}/{name}/description", dependencies=[Consistent])
-def describe_dataset(
-    service: ServiceDep, _: Reader, publisher: NamePath, name: NamePath
+def get_dataset_description(
+    department: DepartmentDep, _: Reader, publisher: NamePath, name: NamePath
 ) -> dict[str, Any]:
-    """Get the description of a dataset: its title and each field with type and meaning."""
-    known = dataset(service.node.view(), publisher, name)
-    if known is None:
+    """Get a dataset's description: its title, and each field's type and meaning."""
+    entry = dataset(department.node.view(), publisher, name)
+    if entry is None:
         raise Problem("not-found", f"there is no dataset {publisher}/{name}")
-    described = parse_description(read_document(service.node.store.get, known.document))
+    description = parse_description(read_document(department.node.store.get, entry.document))
     return {
-        "title": described.title,
-        "description": described.description,
-        "subject_field": described.subject_field,
+        "title": description.title,
+        "description": description.description,
+        "subject_field": description.subject_field,
         "fields": [
             {"name": field.name, "type": field.type, "meaning": field.meaning}
-            for field in described.fields
+            for field in description.fields
         ],
     }
 
 
 @router.get("/sources/{name}")
-async def propose_dataset(service: ServiceDep, _: Steward, name: NamePath) -> SourceProposal:
-    """Draft a dataset from the source that feeds it. This publishes nothing."""
-    sources = await service.reloaded_sources()
+async def draft_dataset(department: DepartmentDep, _: Steward, name: NamePath) -> DatasetDraft:
+    """Draft a dataset definition from its configured source, without publishing it."""
+    sources = await department.sources_after_reload()
     source = sources.for_dataset(name)
     if source is None:
-        known = ", ".join(sources.datasets) or "none"
-        raise Problem("no-source", f"{name}; datasets with a source: {known}")
-    tables = service.config.sources.values()
+        configured = ", ".join(sources.datasets) or "none"
+        raise Problem("no-source", f"{name}; datasets with a source: {configured}")
+    tables = department.config.sources.values()
     columns = next(table.get("columns", {}) for table in tables if table["dataset"] == name)
     try:
-        found = await sources.in_thread(proposed, source, name, columns)
+        draft = await sources.in_thread(proposed, source, name, columns)
     except (SourceUnavailable, SourceMisbehaved) as error:
         raise Problem("source-failed", str(error)) from None
-    return SourceProposal(offer=found.offer, columns=found.columns, left_out=found.left_out)
+    return DatasetDraft(offer=draft.offer, columns=draft.columns, skipped_columns=draft.left_out)
 
 
 @router.post("/datasets", status_code=201)
 async def publish_dataset(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
     offer: DatasetBody,
     options: Options,
-) -> PublishResult | OfferVerdict:
-    """Publish a new dataset of this department. `warnings` names fields that its source cannot
-    feed."""
-    return await _offer(service, token, options, "dataset.publish", offer)
+) -> PublishResult | PublishDryRunResult:
+    """Publish a new dataset of this department.
+
+    `warnings` lists the fields that its source cannot supply.
+    """
+    return await _write_dataset(department, token, options, "dataset.publish", offer)
 
 
 @router.put("/datasets/{name}")
 async def change_dataset(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
     name: NamePath,
     offer: DatasetBody,
     options: Options,
-) -> PublishResult | OfferVerdict:
+) -> PublishResult | PublishDryRunResult:
     """Change a dataset of this department. Fields may be added, but not removed."""
     if offer.name != name:
-        raise Problem("invalid-request", f"the body names {offer.name}, the address {name}")
-    return await _offer(service, token, options, "dataset.change", offer)
+        raise Problem(
+            "invalid-request", f"the name is {offer.name} in the body but {name} in the URL"
+        )
+    return await _write_dataset(department, token, options, "dataset.change", offer)
 
 
 @router.post("/datasets/{name}/withdraw")
 async def withdraw_dataset(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
     name: NamePath,
     decision: Decision,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Withdraw a dataset of this department for good."""
+    """Permanently withdraw a dataset of this department."""
     body = catalogue.DatasetWithdraw(name, decision.reason)
-    return await write(service, token, options, kind="dataset.withdraw", body=body)
+    return await write(department, token, options, kind="dataset.withdraw", body=body)
 
 
-async def _warnings(service: Department, offer: DatasetBody) -> list[str]:
-    """Return the fields that the source cannot deliver as described, judged by a sample.
+async def _source_warnings(department: Department, offer: DatasetBody) -> list[str]:
+    """Sample the source, and return a warning for each field that it cannot supply as described.
 
-    Returns none if this node has no source for the dataset, or if it is down: an alarm says so.
+    Returns nothing if this node has no source for the dataset, or if the source is down (an alarm
+    reports that).
     """
-    sources = await service.reloaded_sources()
+    sources = await department.sources_after_reload()
     source = sources.for_dataset(offer.name)
     if source is None:
         return []
     fields = [SourceField(field.name, field.type) for field in offer.fields]
     try:
-        faults = await sources.in_thread(source.sample, fields)
+        errors = await sources.in_thread(source.sample, fields)
     except SourceUnavailable:
         return []
-    return [f"{name}: {why}" for name, why in faults.items()]
+    return [f"{name}: {error}" for name, error in errors.items()]
 
 
-async def _offer(
-    service: ServiceDep, token: Token, options: WriteOptions, kind: str, offer: DatasetBody
-) -> PublishResult | OfferVerdict:
-    described = catalogue.Description(
+async def _write_dataset(
+    department: Department, token: Token, options: WriteOptions, kind: str, offer: DatasetBody
+) -> PublishResult | PublishDryRunResult:
+    description = catalogue.Description(
         title=offer.title,
         description=offer.description,
         fields=tuple(
@@ -253,9 +257,11 @@ async def _offer(
         sharing=offer.sharing,
         authoritative=offer.authoritative,
         co_approvers=tuple(sorted(offer.co_approvers)),
-        derived_from=tuple(sorted(bytes.fromhex(each) for each in offer.derived_from)),
-        carried=offer.carried,
+        derived_from=tuple(sorted(bytes.fromhex(grant_id) for grant_id in offer.derived_from)),
+        delivery=offer.delivery,
     )
-    done = await write(service, token, options, kind=kind, body=body, document=encode(described))
-    answer = OfferVerdict if isinstance(done, DryRunResult) else PublishResult
-    return answer(**done.model_dump(), warnings=await _warnings(service, offer))
+    result = await write(
+        department, token, options, kind=kind, body=body, document=encode(description)
+    )
+    result_type = PublishDryRunResult if isinstance(result, DryRunResult) else PublishResult
+    return result_type(**result.model_dump(), warnings=await _source_warnings(department, offer))

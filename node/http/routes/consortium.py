@@ -1,4 +1,4 @@
-"""Routes of the consortium: its members, its proposals, and this department's ballots and keys."""
+"""Consortium routes: members, proposals, and this department's ballots and keys."""
 
 from typing import Annotated, Any, Literal
 
@@ -8,23 +8,24 @@ from fastapi import APIRouter, Query
 from contracts import governance, keys
 from contracts.consortium import (
     Host,
-    departments_in_force,
-    next_rules,
-    node,
+    get_active_departments,
+    get_next_rules,
+    get_node,
+    get_setting,
+    get_supported_rules,
+    get_target_voters,
     parse_member,
-    setting,
-    settings_under,
-    supported_rules,
-    target_voters,
+    settings_for_rules,
 )
-from contracts.governance import parse_proposal, proposal, tally
-from contracts.issuers import Issuer, issuer_values, issuers
-from contracts.membership import ACTIONS, Action, read_action
+from contracts.governance import get_proposal as proposal
+from contracts.governance import parse_proposal, tally
+from contracts.issuers import Issuer, get_issuers, issuer_to_json
+from contracts.membership import ACTIONS, Action, action_from_json
 from ledger import store_keys
 from ledger.errors import LedgerError
 from ledger.genesis import RecordKey, SignedEnrolment, open_enrolment
-from node.http.authorization import Delegate, KeyPath, ProposalPath, Reader, ServiceDep
-from node.http.pagination import Consistent, CursorQuery, LimitQuery, page, snapshot_of
+from node.http.authorization import Delegate, DepartmentDep, KeyPath, ProposalPath, Reader
+from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas import consortium as models
@@ -39,12 +40,12 @@ _DEPARTMENTS = store_keys.STATE_VALUE + b"department/"
 
 
 @router.get("/consortium", dependencies=[Consistent])
-def consortium(service: ServiceDep, _: Reader) -> models.Consortium:
+def get_consortium(department: DepartmentDep, _: Reader) -> models.Consortium:
     """Get the consortium: departments, nodes, keys, voters and settings."""
-    known = service.node
-    with snapshot_of(service) as view:
-        voters = known.tip().voters
-        target = target_voters(view)
+    local_node = department.node
+    with open_snapshot(department) as view:
+        voters = local_node.tip().voters
+        target = get_target_voters(view)
 
         def role(node_id: bytes) -> str:
             votes = node_id in voters.voters
@@ -71,22 +72,25 @@ def consortium(service: ServiceDep, _: Reader) -> models.Consortium:
             for key, value in view.reader.scan(_DEPARTMENTS, _DEPARTMENTS[:-1] + b"0")
         ]
         return models.Consortium(
-            ledger_id=known.ledger_id.hex(),
-            title=known.genesis.genesis.title,
-            fingerprint=known.genesis.fingerprint,
+            ledger_id=local_node.ledger_id.hex(),
+            title=local_node.genesis.genesis.title,
+            fingerprint=local_node.genesis.fingerprint,
             departments=departments,
             voters=[each.hex() for each in voters.voters],
             incoming=[each.hex() for each in voters.incoming],
             target_voters=[each.hex() for each in target],
-            settings={name: setting(view, name) for name in settings_under(setting(view, "rules"))},
+            settings={
+                name: get_setting(view, name)
+                for name in settings_for_rules(get_setting(view, "rules"))
+            },
             next_rules=_next_rules(view),
-            issuers=[models.IssuerJson(**issuer_values(each)) for each in issuers(view)],
+            issuers=[models.IssuerJson(**issuer_to_json(each)) for each in get_issuers(view)],
         )
 
 
 @router.get("/proposals", dependencies=[Consistent])
 def list_proposals(
-    service: ServiceDep,
+    department: DepartmentDep,
     _: Reader,
     status: Annotated[
         Literal["open", "expired", "decided", "rejected", "withdrawn"] | None, Query()
@@ -95,130 +99,132 @@ def list_proposals(
     limit: LimitQuery = 100,
 ) -> models.ProposalPage:
     """List the proposals, each with its ballots."""
-    now_ms = service.node.ledger_clock.now_ms()
-    with snapshot_of(service) as view:
+    now_ms = department.node.ledger_clock.now_ms()
+    with open_snapshot(department) as view:
 
         def parse(_: bytes, value: bytes) -> models.ProposalView | None:
-            shown = proposal_view(view, parse_proposal(value), time_ms=now_ms)
-            return shown if status in (None, shown.status) else None
+            item = proposal_view(view, parse_proposal(value), time_ms=now_ms)
+            return item if status in (None, item.status) else None
 
-        items, following = page(service, view, _PROPOSALS, cursor, limit, parse)
-    return models.ProposalPage(items=items, next=following)
+        items, next_cursor = paginate(department, view, _PROPOSALS, cursor, limit, parse)
+    return models.ProposalPage(items=items, next=next_cursor)
 
 
 @router.get("/proposals/{proposal_id}", dependencies=[Consistent])
-def show_proposal(service: ServiceDep, _: Reader, proposal_id: ProposalPath) -> models.ProposalView:
+def get_proposal(
+    department: DepartmentDep, _: Reader, proposal_id: ProposalPath
+) -> models.ProposalView:
     """Get one proposal, its ballots, and how many approvals it needs."""
-    with snapshot_of(service) as view:
-        known = proposal(view, bytes.fromhex(proposal_id))
-        if known is None:
+    with open_snapshot(department) as view:
+        state = proposal(view, bytes.fromhex(proposal_id))
+        if state is None:
             raise Problem("not-found", f"there is no proposal {proposal_id}")
-        return proposal_view(view, known, time_ms=service.node.ledger_clock.now_ms())
+        return proposal_view(view, state, time_ms=department.node.ledger_clock.now_ms())
 
 
 @router.post("/proposals", status_code=201)
-async def propose(
-    service: ServiceDep,
+async def create_proposal(
+    department: DepartmentDep,
     token: Delegate,
-    wanted: models.ProposalBody,
+    payload: models.ProposalBody,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Make a proposal and approve it. The record id in the answer is the proposal's id."""
-    body = governance.Propose(action_of(wanted.action), wanted.reason)
-    return await write(service, token, options, kind="consortium.propose", body=body)
+    """Create a proposal and approve it. The record ID in the response is the proposal's ID."""
+    body = governance.Propose(parse_action(payload.action), payload.reason)
+    return await write(department, token, options, kind="consortium.propose", body=body)
 
 
 @router.post("/proposals/{proposal_id}/ballot")
 async def cast_ballot(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Delegate,
     proposal_id: ProposalPath,
-    wanted: models.VoteBody,
+    payload: models.VoteBody,
     options: Options,
 ) -> WriteResult | DryRunResult:
     """Cast or change this department's ballot. The ballot that decides a proposal executes it."""
-    body = governance.Ballot(bytes.fromhex(proposal_id), wanted.approves)
-    return await write(service, token, options, kind="consortium.ballot", body=body)
+    body = governance.Ballot(bytes.fromhex(proposal_id), payload.approves)
+    return await write(department, token, options, kind="consortium.ballot", body=body)
 
 
 @router.post("/proposals/{proposal_id}/withdraw")
 async def withdraw_proposal(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Delegate,
     proposal_id: ProposalPath,
     options: Options,
 ) -> WriteResult | DryRunResult:
     """Withdraw this department's proposal. The request has no body."""
     body = governance.Withdraw(bytes.fromhex(proposal_id))
-    return await write(service, token, options, kind="consortium.withdraw", body=body)
+    return await write(department, token, options, kind="consortium.withdraw", body=body)
 
 
 @router.post("/keys", status_code=201)
 async def add_key(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Delegate,
-    wanted: models.AddKeyBody,
+    payload: models.AddKeyBody,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Add a record key of this department. Its present keys stay valid, except an earlier host's.
+    """Add a record key for this department. Existing keys stay valid, except a previous host's.
 
-    `host` names the department whose node has the key and serves this one from now on.
+    `host` is the department whose node holds the key and will host this department from now on.
     """
-    key = RecordKey(bytes.fromhex(wanted.key), wanted.holder)
-    body = keys.KeyAdd(key, bytes.fromhex(wanted.signature), wanted.host)
-    return await write(service, token, options, kind="key.add", body=body)
+    key = RecordKey(bytes.fromhex(payload.key), payload.holder)
+    body = keys.KeyAdd(key, bytes.fromhex(payload.signature), payload.host)
+    return await write(department, token, options, kind="key.add", body=body)
 
 
 @router.post("/keys/recover", status_code=201)
 async def recover_key(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Delegate,
-    wanted: models.KeyRecoveryBody,
+    payload: models.KeyRecoveryBody,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Replace all record keys of any department, signed by that department's recovery key."""
+    """Replace all record keys of any department, authorized by that department's recovery key."""
     body = keys.KeyRecover(
-        wanted.department,
-        RecordKey(bytes.fromhex(wanted.key), wanted.holder),
-        wanted.signed_ms,
-        bytes.fromhex(wanted.signature),
-        bytes.fromhex(wanted.recovery_signature),
+        payload.department,
+        RecordKey(bytes.fromhex(payload.key), payload.holder),
+        payload.signed_ms,
+        bytes.fromhex(payload.signature),
+        bytes.fromhex(payload.recovery_signature),
     )
-    return await write(service, token, options, kind="key.recover", body=body)
+    return await write(department, token, options, kind="key.recover", body=body)
 
 
 @router.post("/keys/{key}/revoke")
 async def revoke_key(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Delegate,
     key: KeyPath,
     decision: Decision,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Revoke a record key of this department, but not the one with which this node signs."""
-    if bytes.fromhex(key) == service.author.identity.record_key:
-        raise Problem("own-key", f"{key[:16]}…")
+    """Revoke a record key of this department, other than the one that this node signs with."""
+    if bytes.fromhex(key) == department.signer.identity.record_key:
+        raise Problem("key-in-use", f"{key[:16]}…")
     body = keys.KeyRevoke(bytes.fromhex(key), decision.reason)
-    return await write(service, token, options, kind="key.revoke", body=body)
+    return await write(department, token, options, kind="key.revoke", body=body)
 
 
-def action_of(wanted: models.ActionWanted) -> Action:
-    """Convert the action of a request body. Raises Problem."""
+def parse_action(payload: models.ActionJson) -> Action:
+    """Convert a request's action to the contract's type. Raises Problem if it is invalid."""
     try:
-        return read_action(wanted.model_dump())
+        return action_from_json(payload.model_dump())
     except LedgerError as error:
         raise Problem("invalid-request", str(error)) from None
 
 
 def _node_view(view: StateView, node_id: bytes, role: str) -> models.NodeView:
-    known = node(view, node_id)
-    assert known is not None, "a member's nodes are in the state"
+    state = get_node(view, node_id)
+    assert state is not None, "a member's nodes are in the state"
     return models.NodeView(
         node_id=node_id.hex(),
-        rpc_address=known.description.rpc_address,
+        rpc_address=state.description.rpc_address,
         role=role,
-        since_height=known.since_height,
-        rules=supported_rules(view, node_id),
+        since_height=state.since_height,
+        rules=get_supported_rules(view, node_id),
     )
 
 
@@ -229,24 +235,24 @@ def _host_view(host: Host | None) -> models.HostView | None:
 
 
 def _next_rules(view: StateView) -> models.NextRulesView | None:
-    decided = next_rules(view)
+    decided = get_next_rules(view)
     if decided is None:
         return None
-    earliest_ms = decided.decided_ms + setting(view, "rules-notice-ms")
+    earliest_ms = decided.decided_ms + get_setting(view, "rules-notice-ms")
     return models.NextRulesView(number=decided.number, earliest_ms=earliest_ms)
 
 
 def proposal_view(
     view: StateView, value: governance.Proposal, *, time_ms: int
 ) -> models.ProposalView:
-    """Return a proposal as people and programs read it, with its count at `time_ms`."""
-    counted = tally(view, value)
+    """Convert a proposal to its response schema, with its status at `time_ms`."""
+    votes = tally(view, value)
     expired = value.status == "open" and time_ms >= value.expires_ms
-    in_force = departments_in_force(view)
+    in_force = get_active_departments(view)
     return models.ProposalView(
         proposal_id=value.proposal_id.hex(),
         proposer=value.proposer,
-        action=described(value.action),
+        action=action_to_json(value.action),
         reason=value.reason,
         status="expired" if expired else value.status,
         opened_height=value.opened_height,
@@ -254,50 +260,50 @@ def proposal_view(
         expires_ms=value.expires_ms,
         ballots=[
             models.BallotView(
-                department=cast.department,
-                approves=cast.approves,
-                counts=cast.department in in_force,
+                department=ballot.department,
+                approves=ballot.approves,
+                counts=ballot.department in in_force,
             )
-            for cast in value.ballots
+            for ballot in value.ballots
         ],
-        approvals=counted.approvals,
-        rejections=counted.rejections,
-        needed=counted.needed,
-        departments=counted.departments,
+        approvals=votes.approvals,
+        rejections=votes.rejections,
+        needed=votes.needed,
+        departments=votes.departments,
     )
 
 
-def described(action: Action) -> dict[str, Any]:
-    """Convert an action to plain values. Of an enrolment it keeps the parts that people compare."""
-    shown: dict[str, Any] = {"action": ACTIONS[type(action)].name}
+def action_to_json(action: Action) -> dict[str, Any]:
+    """Convert an action to JSON. An enrolment is reduced to the parts that reviewers compare."""
+    result: dict[str, Any] = {"action": ACTIONS[type(action)].name}
     for name in action.__struct_fields__:
-        shown[name] = _plain(getattr(action, name))
-    return shown
+        result[name] = _field_to_json(getattr(action, name))
+    return result
 
 
 def _hex(key: bytes | None) -> str | None:
     return None if key is None else key.hex()
 
 
-def _plain(value: Any) -> Any:
+def _field_to_json(value: Any) -> Any:
     if isinstance(value, SignedEnrolment):
         file = open_enrolment(value)
-        department = file.enrolment.department
+        applicant = file.enrolment.department
         return {
-            "department": department.department,
-            "title": department.title,
+            "department": applicant.department,
+            "title": applicant.title,
             "fingerprint": file.fingerprint,
             "nodes": [
                 {"node_id": each.node_id.hex(), "rpc_address": each.rpc_address}
-                for each in department.nodes
+                for each in applicant.nodes
             ],
-            "record_keys": [each.key.hex() for each in department.record_keys],
-            "recovery_key": _hex(department.recovery_key),
+            "record_keys": [each.key.hex() for each in applicant.record_keys],
+            "recovery_key": _hex(applicant.recovery_key),
         }
     if isinstance(value, Issuer):
-        return issuer_values(value)
+        return issuer_to_json(value)
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, tuple):
-        return [_plain(each) for each in value]
+        return [_field_to_json(each) for each in value]
     return msgspec.to_builtins(value)

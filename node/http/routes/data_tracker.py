@@ -1,7 +1,7 @@
-"""The interface Data Tracker 2.1.0 of Estonia's Information System Authority.
+"""The Data Tracker 2.1.0 API of Estonia's Information System Authority.
 
-Portals that speak it already so show people the uses of their data. The person's ID token comes in
-a header of its own.
+Portals that already implement it can use it to show people their access log. The person's ID token
+is sent in a separate header.
 """
 
 from datetime import UTC, datetime
@@ -11,8 +11,8 @@ from typing import Annotated
 from fastapi import APIRouter, Header, Query
 from pydantic import AwareDatetime, BaseModel
 
-from contracts.exchanges import SIGN_IN_MAX
-from node.http.authorization import Portal, ServiceDep
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX
+from node.http.authorization import DepartmentDep, Portal
 from node.http.problems import Problem
 from node.http.routes import my_data
 from node.http.routing import StrictRoute
@@ -23,15 +23,22 @@ router = APIRouter(prefix="/v2", tags=["people"], route_class=StrictRoute)
 SignInHeader = Annotated[
     str,
     Header(
-        alias="Concordat-Sign-In", min_length=1, max_length=SIGN_IN_MAX, description="her ID token"
+        alias="Concordat-Sign-In",
+        min_length=1,
+        max_length=ID_TOKEN_LENGTH_MAX,
+        description="the person's ID token",
     ),
 ]
 _PERIOD = "as 2027-01-31T10:20:30Z"
 
 
-class TrackedUse(BaseModel):
-    """A use of the person's data. action: the purpose. receiverCode, receiverName, receiverSystem:
-    the department that used it."""
+class DataTrackerUsage(BaseModel):
+    """One access to the person's data.
+
+    Attributes:
+        action: The purpose.
+        receiverCode, receiverName, receiverSystem: The department that used the data.
+    """
 
     logtime: datetime
     action: str
@@ -40,61 +47,70 @@ class TrackedUse(BaseModel):
     receiverSystem: str  # noqa: N815
 
 
-class TrackedUses(BaseModel):
-    """Uses of the person's data, the newest first. totalUsages: all of this time, up to 1,000.
-    missing: departments that did not answer; the uses of data from there are not in the list. Data
-    Tracker has no such member."""
+class DataTrackerUsages(BaseModel):
+    """Accesses to the person's data, newest first.
+
+    Attributes:
+        totalUsages: Number of accesses in the period, up to 1,000.
+        missing: Departments that did not respond, so that accesses to their data are not listed.
+            This is an extension to Data Tracker.
+    """
 
     totalUsages: int  # noqa: N815
-    usages: list[TrackedUse]
+    usages: list[DataTrackerUsage]
     missing: list[str]
 
 
 @router.get("/findUsage")
 async def find_usage(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Portal,
     sign_in: SignInHeader,
-    user_code: Annotated[str, Query(alias="userCode", max_length=200, description="the person")],
+    user_code: Annotated[
+        str, Query(alias="userCode", max_length=200, description="the person's identifier")
+    ],
     _: Annotated[str, Header(alias="X-Road-UserId", max_length=200)],
     start: Annotated[AwareDatetime | None, Query(alias="periodStart", description=_PERIOD)] = None,
     end: Annotated[AwareDatetime | None, Query(alias="periodEnd", description=_PERIOD)] = None,
     offset: Annotated[int, Query(ge=0, lt=2**31)] = 0,
     limit: Annotated[int, Query(ge=0, lt=2**31)] = ENTRIES_MAX,
-) -> TrackedUses:
-    """Find the uses of a person's data, as Data Tracker 2.1.0. The sign-in says whose they are."""
-    if user_code not in my_data.person_of(service, sign_in).identifiers:
-        detail = "userCode names another person than the sign-in"
+) -> DataTrackerUsages:
+    """List accesses to the signed-in person's data (Data Tracker 2.1.0)."""
+    if user_code not in my_data.authenticate_person(department, sign_in).identifiers:
+        detail = "userCode does not match the signed-in person"
         raise Problem("sign-in-refused", detail, code="sign-in-refused")
     since_ms = 0 if start is None else max(0, int(start.timestamp() * 1_000))
     until_ms = None if end is None else max(0, int(end.timestamp() * 1_000))
-    wanted = AccessLogRequest(sign_in=sign_in, since_ms=since_ms, until_ms=until_ms)
-    found = await my_data.uses(service, token, wanted)
-    return TrackedUses(
-        totalUsages=len(found.uses),
+    query = AccessLogRequest(sign_in=sign_in, since_ms=since_ms, until_ms=until_ms)
+    access_log = await my_data.get_access_log(department, token, query)
+    return DataTrackerUsages(
+        totalUsages=len(access_log.entries),
         usages=[
-            TrackedUse(
+            DataTrackerUsage(
                 logtime=datetime.fromtimestamp(each.time_ms / 1_000, UTC),
                 action=each.description or each.purpose,
                 receiverCode=each.consumer,
                 receiverName=each.consumer_title,
                 receiverSystem=each.consumer_title,
             )
-            for each in islice(found.uses, offset, offset + limit)
+            for each in islice(access_log.entries, offset, offset + limit)
         ],
-        missing=[each.department for each in found.offices if each.missing is not None],
+        missing=[each.department for each in access_log.providers if each.missing is not None],
     )
 
 
 @router.get("/usagePeriod")
-async def usage_period(service: ServiceDep, _: Portal) -> dict[str, datetime]:
-    """Get the time since which uses are known, as Data Tracker 2.1.0: the ledger's beginning."""
-    created_ms = service.node.genesis.genesis.created_ms
+async def usage_period(department: DepartmentDep, _: Portal) -> dict[str, datetime]:
+    """Get the start of the access log, which is the ledger's creation (Data Tracker 2.1.0)."""
+    created_ms = department.node.genesis.genesis.created_ms
     return {"periodStart": datetime.fromtimestamp(created_ms / 1_000, UTC)}
 
 
 @router.get("/heartbeat")
-async def heartbeat(service: ServiceDep, _: Portal) -> dict[str, str]:
-    """Tell whether people can look now, as Data Tracker 2.1.0."""
-    waits = service.node.out_of_service
-    return {"status": "FAIL" if waits else "OK", "message": waits or "people can look"}
+async def heartbeat(department: DepartmentDep, _: Portal) -> dict[str, str]:
+    """Report whether the access log is available (Data Tracker 2.1.0)."""
+    outage = department.node.out_of_service
+    return {
+        "status": "FAIL" if outage else "OK",
+        "message": outage or "the access log is available",
+    }

@@ -1,8 +1,7 @@
-"""The catalogue for open-data portals: DCAT-AP 3.0.1, as JSON-LD or Turtle.
+"""Serves the catalogue to open-data portals in DCAT-AP 3.0.1, as JSON-LD or Turtle.
 
-Portals need no token. Without one there are only datasets with the classification `public`: all
-else about a city's registers is for its members. Portals ask again and again, so the node keeps
-its answers for a while.
+Portals need no token, but without one they see only datasets classified as `public`; everything
+else is for members. Portals poll frequently, so responses are cached.
 """
 
 import asyncio
@@ -15,12 +14,12 @@ from fastapi import APIRouter, Query, Request, Response
 from fastapi.responses import StreamingResponse
 
 from contracts.catalogue import parse_description
-from contracts.consortium import member
+from contracts.consortium import get_member
 from ledger.blocks import parse_block_header
 from ledger.store_keys import find_header, read_document, read_leaf
-from node.http.authorization import ServiceDep
-from node.http.media import answering
-from node.http.pagination import offered, snapshot_of
+from node.http.authorization import DepartmentDep
+from node.http.media import produces
+from node.http.pagination import iter_offered_datasets, open_snapshot
 from node.http.problems import Problem
 from node.tasks.department import Department
 
@@ -29,95 +28,102 @@ router = APIRouter(tags=["catalogue"])
 JSON_LD, TURTLE = "application/ld+json", "text/turtle"
 FORMATS = {"json-ld": JSON_LD, "turtle": TURTLE}
 
-KEPT_S = 60.0
-"""Seconds for which an answer is kept."""
+CACHE_TTL_S = 60.0
+"""How long a response is cached, in seconds."""
 
-HERE = b"http://node.invalid"
-"""The node's address in the answers that are kept. Each reader gets the one that it asked."""
+BASE_PLACEHOLDER = b"http://node.invalid"
+"""Stands for the node's base URL in cached responses. Each client gets the URL that it requested.
+"""
 
-PART_BYTES = 32 * 1024
-"""Least size of the parts in which an answer is sent, except the last."""
+CHUNK_BYTES = 32 * 1024
+"""Minimum size of each response chunk except the last."""
 
 _HOST = re.compile(r"[A-Za-z0-9.\[\]:-]{1,255}")
-"""A short one: it stands in the answer many times."""
+"""Bounds the length of the host, which the response repeats many times."""
 
 
 class DcatCache:
-    """Makes the answers one at a time, and keeps them."""
+    """Caches the serialized catalogues, and builds one at a time."""
 
     def __init__(self) -> None:
-        self._kept: dict[tuple[str, bool], tuple[float, bytes]] = {}
-        self._making = asyncio.Lock()
+        self._entries: dict[tuple[str, bool], tuple[float, bytes]] = {}
+        self._lock = asyncio.Lock()
 
-    async def answer(self, service: Department, form: str, *, everything: bool) -> bytes:
-        """Return the catalogue as it was within the last `KEPT_S` seconds, with the address `HERE`.
+    async def get(self, department: Department, rdf_format: str, *, include_private: bool) -> bytes:
+        """Return the catalogue, at most `CACHE_TTL_S` old, with `BASE_PLACEHOLDER` as its base URL.
 
-        All readers share it. form: a key of `FORMATS`. everything: also what is not public.
+        All clients share the returned bytes.
+
+        Args:
+            rdf_format: A key of `FORMATS`.
+            include_private: Whether to include datasets that are not public.
         """
-        place = (form, everything)
-        async with self._making:
+        key = (rdf_format, include_private)
+        async with self._lock:
             now_s = asyncio.get_running_loop().time()
-            made_s, data = self._kept.get(place, (-KEPT_S, b""))
-            if now_s - made_s >= KEPT_S:
-                data = await run_sync(_written, service, form, everything)
-                self._kept[place] = now_s, data
+            built_s, data = self._entries.get(key, (-CACHE_TTL_S, b""))
+            if now_s - built_s >= CACHE_TTL_S:
+                data = await run_sync(_serialize, department, rdf_format, include_private)
+                self._entries[key] = now_s, data
         return data
 
 
-async def parts_of(data: bytes, base: bytes) -> AsyncIterator[bytes]:
-    """Yield a kept answer with the address `base` in place of `HERE`.
+async def iter_chunks(data: bytes, base: bytes) -> AsyncIterator[bytes]:
+    """Yield a cached response in chunks, replacing `BASE_PLACEHOLDER` with `base`.
 
-    Readers may be slow, and many. Each holds one part beside the answer that they share.
+    There may be many slow clients, so each holds only one chunk besides the shared response.
     """
     start = 0
     while start < len(data):
-        end = data.find(HERE, start + PART_BYTES)
+        end = data.find(BASE_PLACEHOLDER, start + CHUNK_BYTES)
         end = len(data) if end < 0 else end
-        yield data[start:end].replace(HERE, base)
+        yield data[start:end].replace(BASE_PLACEHOLDER, base)
         start = end
 
 
-@router.get("/catalogue", **answering(JSON_LD, TURTLE))
-async def harvest(
-    service: ServiceDep,
+@router.get("/catalogue", **produces(JSON_LD, TURTLE))
+async def get_dcat_catalogue(
+    department: DepartmentDep,
     request: Request,
-    format: Annotated[  # noqa: A002 (the word that portals use)
-        Literal["json-ld", "turtle"] | None, Query(description="instead of the header Accept")
+    format: Annotated[  # noqa: A002 (the name that portals use)
+        Literal["json-ld", "turtle"] | None, Query(description="overrides the Accept header")
     ] = None,
 ) -> Response:
     """Get the catalogue in DCAT-AP 3.0.1, for open-data portals.
 
-    Without a token, only datasets with the classification `public` are in it.
+    Without a token, it contains only datasets classified as `public`.
     """
     host = request.headers.get("host", "")
     if _HOST.fullmatch(host) is None:
-        raise Problem("invalid-request", "the header Host is no address")
+        raise Problem("invalid-request", "the Host header is invalid")
     wants_turtle = TURTLE in request.headers.get("accept", "")
-    form = format or ("turtle" if wants_turtle else "json-ld")
-    everything = hasattr(request.state, "token")
-    harvests: DcatCache = request.app.state.harvests
+    rdf_format = format or ("turtle" if wants_turtle else "json-ld")
+    include_private = hasattr(request.state, "token")
+    cache: DcatCache = request.app.state.dcat_cache
     base = f"{request.url.scheme}://{host}".encode()
-    data = await harvests.answer(service, form, everything=everything)
-    size = len(data) + data.count(HERE) * (len(base) - len(HERE))
+    data = await cache.get(department, rdf_format, include_private=include_private)
+    size = len(data) + data.count(BASE_PLACEHOLDER) * (len(base) - len(BASE_PLACEHOLDER))
     headers = {"Vary": "Accept, Authorization", "Content-Length": str(size)}
-    return StreamingResponse(parts_of(data, base), media_type=FORMATS[form], headers=headers)
+    return StreamingResponse(
+        iter_chunks(data, base), media_type=FORMATS[rdf_format], headers=headers
+    )
 
 
-def _written(service: Department, form: str, everything: bool) -> bytes:
-    """Write the catalogue. Blocks."""
-    from node.http.dcat import Offered, describe
+def _serialize(department: Department, rdf_format: str, include_private: bool) -> bytes:
+    """Build and serialize the catalogue. Blocks."""
+    from node.http.dcat import CatalogueEntry, build_graph
 
     datasets = []
-    with snapshot_of(service) as view:
+    with open_snapshot(department) as view:
         get = view.reader.get
-        for known in offered(view):
-            if not everything and known.offer.classification != "public":
+        for dataset in iter_offered_datasets(view):
+            if not include_private and dataset.offer.classification != "public":
                 continue
-            owner = member(view, known.publisher)
-            leaf = find_header(get, known.changed_height)
+            owner = get_member(view, dataset.publisher)
+            leaf = find_header(get, dataset.changed_height)
             assert owner is not None and leaf is not None, "datasets have a publisher and a block"
-            described = parse_description(read_document(get, known.document))
+            description = parse_description(read_document(get, dataset.document))
             changed_ms = parse_block_header(read_leaf(get, leaf)).time_ms
-            datasets.append(Offered(known, described, owner.title, changed_ms))
-    graph = describe(service.node.genesis.genesis.title, HERE.decode(), datasets)
-    return graph.serialize(format=form, encoding="utf-8")
+            datasets.append(CatalogueEntry(dataset, description, owner.title, changed_ms))
+    graph = build_graph(department.node.genesis.genesis.title, BASE_PLACEHOLDER.decode(), datasets)
+    return graph.serialize(format=rdf_format, encoding="utf-8")

@@ -1,9 +1,8 @@
-"""Server-Sent Events: a stream of every certified record, once and in order, from any height on.
+"""Server-Sent Events: streams every certified record exactly once and in order, from any height.
 
-A stream reads the ledger in steps. Each step reads a limited number of leaves, in one thread that
-serves all streams in turn. Streams at the same place share a step, as all do that wait for the next
-block. A silent stream sends a heartbeat now and then, by which the node notices that a reader is
-gone.
+Streams read the ledger in bounded batches, on one thread that they take turns to use. Streams at
+the same position share a batch, as do all that are waiting for the next block. An idle stream sends
+periodic heartbeats, which lets the node detect disconnected clients.
 """
 
 import asyncio
@@ -24,133 +23,133 @@ from ledger.blocks import parse_any_leaf
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.types import LeafIndex
 from node.credentials.tokens import Token
-from node.http.authorization import Reader, ServiceDep
-from node.http.media import UNBUFFERED, answering
-from node.http.pagination import record_view
+from node.http.authorization import DepartmentDep, Reader
+from node.http.media import UNBUFFERED, produces
 from node.http.parameters import KindQuery
 from node.http.problems import Problem, blocks_missing
 from node.http.routing import StrictRoute
+from node.http.serializers import record_view
 from node.replica.ports import StoreReader
 from node.runtime.node import Node
 from node.tasks.department import Department
 
 router = APIRouter(tags=["events"], route_class=StrictRoute)
 
-STEP_LEAVES = 500
-STEP_BYTES = 256 * 1024
-"""Limit of the leaves that a step reads, and the bytes of events after which it ends."""
+BATCH_LEAVES = 500
+BATCH_BYTES = 256 * 1024
+"""A batch ends after reading this many leaves, or producing this many bytes of events."""
 
-STEPS_SHARED = 32
-"""Limit of the steps that are kept for other streams at the same place."""
+BATCHES_CACHED = 32
+"""Maximum batches cached for other streams at the same position."""
 
 HEARTBEAT_S = 10.0
-"""Longest silence of a stream."""
+"""Interval between heartbeats on an idle stream."""
 
 HEARTBEAT = ":\n\n"
-"""A comment, which readers ignore."""
+"""An SSE comment, which clients ignore."""
 
 
 @dataclass(frozen=True, slots=True)
 class Position:
-    """The next record of a stream: the height of its block, and its place there from 0."""
+    """The next record of a stream: its block height and its 0-based index in that block."""
 
     height: int
-    place: int
+    index: int
 
 
 @dataclass(frozen=True, slots=True)
-class EventStep:
-    """The text of some events, and the position of the next step."""
+class EventBatch:
+    """Encoded events, and the position at which the next batch starts."""
 
     text: str
-    then: Position
+    next_position: Position
 
 
 class EventFeed:
-    """A reader of the certified ledger for all event streams of a node."""
+    """Reads the certified ledger for all of a node's event streams."""
 
-    def __init__(self, service: Department) -> None:
-        self._service = service
-        self._one_at_a_time = anyio.CapacityLimiter(1)
-        self._known: LRUCache[tuple[Position, str | None], asyncio.Task[EventStep]] = LRUCache(
-            STEPS_SHARED
+    def __init__(self, department: Department) -> None:
+        self._department = department
+        self._limiter = anyio.CapacityLimiter(1)
+        self._cache: LRUCache[tuple[Position, str | None], asyncio.Task[EventBatch]] = LRUCache(
+            BATCHES_CACHED
         )
 
-    async def read(self, position: Position, kind: str | None) -> EventStep:
-        """Read the step that begins at a certified block."""
-        task = self._known.get((position, kind))
+    async def read(self, position: Position, kind: str | None) -> EventBatch:
+        """Read the batch that starts at `position`, which must be in a certified block."""
+        task = self._cache.get((position, kind))
         if task is None or (task.done() and (task.cancelled() or task.exception() is not None)):
             task = asyncio.create_task(self._read(position, kind))
-            self._known[position, kind] = task
+            self._cache[position, kind] = task
         return await asyncio.shield(task)
 
-    async def _read(self, position: Position, kind: str | None) -> EventStep:
-        node = self._service.node
+    async def _read(self, position: Position, kind: str | None) -> EventBatch:
+        node = self._department.node
         return await anyio.to_thread.run_sync(
-            read_step,
+            read_batch,
             node.store,
             position,
             node.events.certified_height,
             kind,
-            limiter=self._one_at_a_time,
+            limiter=self._limiter,
         )
 
 
-@router.get("/events", **answering("text/event-stream"))
-async def events(
-    service: ServiceDep,
+@router.get("/events", **produces("text/event-stream"))
+async def stream_events(
+    department: DepartmentDep,
     request: Request,
     token: Reader,
     kind: KindQuery,
     after_height: Annotated[int, Query(ge=0, lt=2**63)] = 0,
     last_event_id: Annotated[str | None, Header(alias="Last-Event-ID", max_length=64)] = None,
 ) -> StreamingResponse:
-    """Stream certified records as Server-Sent Events, from the block after `after_height` on.
+    """Stream certified records as Server-Sent Events, starting with the block after `after_height`.
 
-    An event's id is "height/place". After a lost connection send it as `Last-Event-ID`: the stream
-    continues without gap or repeat.
+    An event's ID is "height/index". To resume after a lost connection without gaps or duplicates,
+    send the last ID as `Last-Event-ID`.
     """
     position = Position(after_height + 1, 0)
     if last_event_id is not None:
         try:
-            first, second = last_event_id.split("/")
-            position = Position(max(1, int(first)), max(0, int(second) + 1))
+            height, index = last_event_id.split("/")
+            position = Position(max(1, int(height)), max(0, int(index) + 1))
         except ValueError:
-            raise Problem("invalid-request", "Last-Event-ID is not height/place") from None
-    replica = service.node.replica
-    if position.height <= replica.chain.begins:
+            raise Problem("invalid-request", "Last-Event-ID must be height/index") from None
+    replica = department.node.replica
+    if position.height <= replica.chain.snapshot_height:
         raise blocks_missing(replica.blocks_missing)
     return StreamingResponse(
-        _stream(service, token, request.app.state.steps, position, kind),
+        _stream(department, token, request.app.state.event_feed, position, kind),
         media_type="text/event-stream",
         headers=UNBUFFERED,
     )
 
 
 async def _stream(
-    service: Department, token: Token, steps: EventFeed, position: Position, kind: str | None
+    department: Department, token: Token, feed: EventFeed, position: Position, kind: str | None
 ) -> AsyncIterator[str]:
-    """Yield events and heartbeats until the token no longer counts or the node stops."""
-    node = service.node
+    """Yield events and heartbeats until the token becomes invalid or the node shuts down."""
+    node = department.node
     clock = asyncio.get_running_loop().time
-    told_s = clock()
-    while service.tokens.still_count(token, node.clock.now_ms()):
+    last_sent_s = clock()
+    while department.tokens.still_count(token, node.clock.now_ms()):
         if position.height > node.events.certified_height:
-            if not await _wait(node, position.height):
+            if not await _wait_for_block(node, position.height):
                 return
         else:
-            step = await steps.read(position, kind)
-            position = step.then
-            if step.text:
-                yield step.text
-                told_s = clock()
-        if clock() - told_s >= HEARTBEAT_S:
+            batch = await feed.read(position, kind)
+            position = batch.next_position
+            if batch.text:
+                yield batch.text
+                last_sent_s = clock()
+        if clock() - last_sent_s >= HEARTBEAT_S:
             yield HEARTBEAT
-            told_s = clock()
+            last_sent_s = clock()
 
 
-async def _wait(node: Node, height: int) -> bool:
-    """Wait until this block is certified or a heartbeat is due. Returns False if the node stops."""
+async def _wait_for_block(node: Node, height: int) -> bool:
+    """Wait until the block is certified or a heartbeat is due. Returns False on shutdown."""
     async with aclosing(node.events.heights(height - 1, certified=True)) as heights:
         try:
             async with asyncio.timeout(HEARTBEAT_S):
@@ -159,36 +158,36 @@ async def _wait(node: Node, height: int) -> bool:
             return True
 
 
-def read_step(
+def read_batch(
     reader: StoreReader, position: Position, certified: int, kind: str | None
-) -> EventStep:
-    """Read the next certified records of a kind, or of any if it is None. Blocks."""
-    height, place = position.height, position.place
+) -> EventBatch:
+    """Read the next batch of certified records, optionally filtered by kind. Blocks."""
+    height, offset = position.height, position.index
     first = _end_of_block(reader, height - 1)
-    start = store_keys.leaf_key(LeafIndex(min(first + place, _end_of_block(reader, height) - 1)))
+    start = store_keys.leaf_key(LeafIndex(min(first + offset, _end_of_block(reader, height) - 1)))
     stop = store_keys.leaf_key(LeafIndex(_end_of_block(reader, certified)))
-    found: list[str] = []
+    encoded: list[str] = []
     size = 0
-    for looked_at, (key, leaf) in enumerate(reader.scan(start, stop)):
-        if looked_at >= STEP_LEAVES or size >= STEP_BYTES:
-            return EventStep("".join(found), Position(height, place))
+    for scanned, (key, leaf) in enumerate(reader.scan(start, stop)):
+        if scanned >= BATCH_LEAVES or size >= BATCH_BYTES:
+            return EventBatch("".join(encoded), Position(height, offset))
         index = store_keys.read_number(key[1:])
         if not isinstance(parse_any_leaf(leaf), RecordLeaf):
-            height, place, first = height + 1, 0, index + 1
+            height, offset, first = height + 1, 0, index + 1
             continue
-        place = index - first + 1
+        offset = index - first + 1
         if kind in (None, parse_leaf(leaf).header.kind):
             view = record_view(leaf, leaf_index=index, height=height, raw=None)
             data = json.dumps(view.model_dump(), ensure_ascii=False)
-            found.append(f"id: {height}/{place - 1}\nevent: record\ndata: {data}\n\n")
+            encoded.append(f"id: {height}/{offset - 1}\nevent: record\ndata: {data}\n\n")
             size += len(data)
-    return EventStep("".join(found), Position(certified + 1, 0))
+    return EventBatch("".join(encoded), Position(certified + 1, 0))
 
 
 def _end_of_block(reader: StoreReader, height: int) -> int:
     """Return the index after a block's last leaf, which is its header. Returns 0 for height 0."""
     if height == 0:
         return 0
-    header_at = store_keys.find_header(reader.get, height)
-    assert header_at is not None, "a certified block is stored"
-    return header_at + 1
+    header_index = store_keys.find_header(reader.get, height)
+    assert header_index is not None, "a certified block is stored"
+    return header_index + 1

@@ -1,4 +1,4 @@
-"""Routes by which apps get other departments' data."""
+"""Exchange routes, through which applications fetch other departments' data."""
 
 import asyncio
 import json
@@ -7,44 +7,44 @@ from typing import Annotated
 from fastapi import APIRouter, Header, Path, Query
 from starlette.concurrency import run_in_threadpool
 
-from contracts.catalogue import QueryRefused, dataset
-from contracts.exchanges import ExchangeRequest, admissible
-from contracts.grants import grant
+from contracts.catalogue import QueryRefused, get_dataset
+from contracts.exchanges import ExchangeRequest, check_exchange_request
+from contracts.grants import get_grant
 from contracts.refusals import REFUSALS
 from ledger.records import parse_leaf
 from ledger.store_keys import find_record, read_leaf
 from node.credentials.tokens import Token
-from node.exchange.consumer import DataRequest, DataResponse, query_bytes
+from node.exchange.consumer import DataRequest, DataResponse, encode_query
 from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused
 from node.exchange.idempotency import IdempotencyConflict
-from node.exchange.response_builder import query_of, unnamed
+from node.exchange.response_builder import check_subjects_named, parse_request_query
 from node.exchange.spool import Discarded
-from node.exchange.vault import ConsumerEntry, NoData
-from node.http.authorization import App, Asker, Auditor, ServiceDep, whole_id
-from node.http.pagination import PAGE_ROWS_MAX, LimitQuery, snapshot_of
+from node.exchange.vault import ConsumerEntry, StoredFailure
+from node.http.authorization import App, AppOrAuditor, Auditor, DepartmentDep, resolve_id
+from node.http.pagination import PAGE_ROWS_MAX, LimitQuery, open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
-    AskedPage,
     DryRunResult,
     ExchangeFailure,
+    ExchangePage,
     ExchangeRequestBody,
     ExchangeResult,
     ExchangeSummary,
     Hex32,
 )
-from node.http.submit import DryRunQuery, ReasonQuery, record_look
+from node.http.submit import DryRunQuery, ReasonQuery, log_data_access
 from node.storage.leveldb import StateView
 from node.tasks.department import Department
 
 router = APIRouter(prefix="/exchanges", tags=["exchanges"], route_class=StrictRoute)
 
 PAGE_CHUNKS = 16
-"""Limit of the chunks in one answer, about 4 MiB."""
+"""Maximum chunks in one response, about 4 MiB."""
 
 TimeoutQuery = Annotated[
-    int | None, Query(ge=100, le=600_000, description="longest wait, milliseconds")
+    int | None, Query(ge=100, le=600_000, description="timeout in milliseconds")
 ]
 
 ExchangeKey = Annotated[
@@ -52,156 +52,169 @@ ExchangeKey = Annotated[
     Header(
         alias="Idempotency-Key",
         pattern=r"^[\x20-\x7e]{1,64}$",
-        description="a retry with the same key gets the same answer and receipt, for ten minutes",
+        description=(
+            "for ten minutes, a retry with the same key returns the same response and receipt"
+        ),
     ),
 ]
 
 
 def check_scope(token: Token, dataset: str) -> None:
-    """Raise Problem if the token may not be used for this dataset ("publisher/name")."""
+    """Raise Problem if the dataset ("publisher/name") is outside the token's scope."""
     if token.datasets and dataset not in token.datasets:
-        raise Problem("outside-scope", f"{token.name} may use {', '.join(token.datasets)}")
+        raise Problem(
+            "outside-scope", f"token {token.name} is limited to {', '.join(token.datasets)}"
+        )
 
 
 @router.post("")
-async def exchange(
-    service: ServiceDep,
+async def create_exchange(
+    department: DepartmentDep,
     token: App,
-    wanted: ExchangeRequestBody,
+    payload: ExchangeRequestBody,
     dry_run: DryRunQuery = False,
     timeout_ms: TimeoutQuery = None,
     idempotency_key: ExchangeKey = None,
 ) -> ExchangeResult | DryRunResult:
-    """Get data under a grant, checked by this node against its certified receipt."""
-    if len(wanted.grant_id) < 64:
-        wanted.grant_id = whole_id(service, wanted.grant_id, what="grant")
-    known = grant(service.node.executed_view(), bytes.fromhex(wanted.grant_id))
-    if known is None:
-        raise Problem("not-found", f"there is no grant {wanted.grant_id}")
-    check_scope(token, f"{known.request.provider}/{known.request.dataset}")
+    """Fetch data under a grant. This node verifies the data against its certified receipt."""
+    if len(payload.grant_id) < 64:
+        payload.grant_id = resolve_id(department, payload.grant_id, what="grant")
+    grant_state = get_grant(department.node.executed_view(), bytes.fromhex(payload.grant_id))
+    if grant_state is None:
+        raise Problem("not-found", f"there is no grant {payload.grant_id}")
+    check_scope(token, f"{grant_state.request.provider}/{grant_state.request.dataset}")
     if dry_run:
         try:
-            return _verdict(service, wanted)
+            return _dry_run(department, payload)
         except QueryRefused as error:
             return DryRunResult(
                 allowed=False, code="query-refused", detail=str(error), remedy=error.remedy
             )
-    asked = DataRequest(
-        grant_id=known.grant_id,
-        purpose=wanted.purpose,
-        case=wanted.case,
-        query=wanted.query,
-        fields=None if wanted.fields is None else tuple(wanted.fields),
+    request = DataRequest(
+        grant_id=grant_state.grant_id,
+        purpose=payload.purpose,
+        case=payload.case,
+        query=payload.query,
+        fields=None if payload.fields is None else tuple(payload.fields),
         actor=token.name,
-        official=wanted.actor or "",
+        official=payload.actor or "",
     )
-    timeout_s = (timeout_ms or service.node.config.http.wait_timeout_ms) / 1000
+    timeout_s = (timeout_ms or department.node.config.http.wait_timeout_ms) / 1000
     try:
         if idempotency_key is None:
-            received = await service.consumer.exchange(asked, timeout_s=timeout_s)
+            received = await department.consumer.exchange(request, timeout_s=timeout_s)
         else:
-            received = await service.retries.exchange(asked, idempotency_key, timeout_s=timeout_s)
+            received = await department.idempotent_exchanges.exchange(
+                request, idempotency_key, timeout_s=timeout_s
+            )
     except IdempotencyConflict:
-        raise Problem("key-reused", f"{idempotency_key} stands for another exchange") from None
+        raise Problem(
+            "idempotency-key-reused", f"{idempotency_key} was used for another exchange"
+        ) from None
     except ExchangeRefused as error:
         raise _problem(error) from None
-    page = await _first_page(service, received, token.name)
-    _check_token(service, token, received)
+    page = await _first_page(department, received, token.name)
+    _check_token(department, token, received)
     return page
 
 
-def _check_token(service: Department, token: Token, received: DataResponse) -> None:
-    """Drop the rows and raise Problem if the token has ended since its request came."""
-    if not service.tokens.still_count(token, service.node.clock.now_ms()):
-        service.consumer.drop(received.exchange_id)
-        detail = f"{token.name} has ended during exchange {received.exchange_id.hex()}"
+def _check_token(department: Department, token: Token, received: DataResponse) -> None:
+    """Discard the rows and raise Problem if the token became invalid during the request."""
+    if not department.tokens.still_count(token, department.node.clock.now_ms()):
+        department.consumer.drop(received.exchange_id)
+        detail = f"token {token.name} became invalid during exchange {received.exchange_id.hex()}"
         raise Problem("unknown-token", detail)
 
 
 @router.get("")
-async def find_exchanges(
-    service: ServiceDep,
+async def list_exchanges(
+    department: DepartmentDep,
     token: Auditor,
     case: Annotated[
         str | None, Query(min_length=1, max_length=200, description="the case number")
     ] = None,
     actor: Annotated[
         str | None,
-        Query(min_length=1, max_length=200, description="the pseudonym of the person who asked"),
+        Query(min_length=1, max_length=200, description="the pseudonym of the requesting person"),
     ] = None,
     cursor: Annotated[
-        Hex32 | None, Query(description="`next` of the page before: an exchange id")
+        Hex32 | None, Query(description="`next` from the previous page: an exchange ID")
     ] = None,
     limit: LimitQuery = 100,
     reason: ReasonQuery = "",
-) -> AskedPage:
-    """List this node's exchanges under a case number or by an actor, by id, also refused and failed
-    ones, with the blindings that open their receipts.
+) -> ExchangePage:
+    """List this node's exchanges for a case number or an actor, ordered by ID.
 
-    Each page leaves a certified record on the ledger first, without the case or the actor.
+    The list includes denied and failed exchanges, and the blindings that open the receipts. Each
+    page is first logged in a certified audit record, which omits the case and the actor.
     """
     if case is None and actor is None:
-        raise Problem("invalid-request", "name a case, an actor or both")
-    limit = min(limit, service.node.config.http.page_max)
+        raise Problem("invalid-request", "specify a case, an actor or both")
+    limit = min(limit, department.node.config.http.page_max)
     after = bytes.fromhex(cursor or "")
-    page = await run_in_threadpool(requested, service, token, case, actor, after=after, limit=limit)
-    secret = (case, actor, [_secret(each) for each in page.items])
-    await record_look(service, token, reason, act="exchanges-shown", secret=secret)
+    page = await run_in_threadpool(
+        search_exchanges, department, token, case, actor, after=after, limit=limit
+    )
+    secret = (case, actor, [_sensitive_values(item) for item in page.items])
+    await log_data_access(department, token, reason, act="exchanges-shown", secret=secret)
     return page
 
 
-def requested(
-    service: Department,
+def search_exchanges(
+    department: Department,
     token: Token,
     case: str | None,
     actor: str | None,
     *,
     after: bytes,
     limit: int,
-) -> AskedPage:
-    """Return this node's exchanges under a case number, by an actor, or both. Blocks.
+) -> ExchangePage:
+    """Return a page of this node's exchanges for a case number, an actor, or both. Blocks.
 
-    token: the page has only exchanges that it may see. after: exchange id. limit: of the exchanges.
-    A page reads a limited number of entries. So it may be short, or empty, and still have a cursor.
+    The scan is bounded, so a page may be short or even empty and still have a cursor.
+
+    Args:
+        token: Only exchanges that this token may see are returned.
+        after: The exchange ID after which the page starts.
     """
     if case is not None:
-        requests = service.vault.requested("case", case, after=after)
+        requests = department.vault.find_requests("case", case, after=after)
     else:
-        assert actor is not None, "the route wants one of them"
-        requests = service.vault.requested("actor", actor, after=after)
+        assert actor is not None, "the route requires a case or an actor"
+        requests = department.vault.find_requests("actor", actor, after=after)
     items: list[ExchangeSummary] = []
     last = after
-    with snapshot_of(service) as view:
-        for looked_at, (exchange_id, entry) in enumerate(requests):
-            if looked_at >= PAGE_ROWS_MAX:
-                return AskedPage(items=items, next=last.hex())
+    with open_snapshot(department) as view:
+        for scanned, (exchange_id, entry) in enumerate(requests):
+            if scanned >= PAGE_ROWS_MAX:
+                return ExchangePage(items=items, next=last.hex())
             if actor in (None, entry.actor) and _may_see(token, entry):
-                asked = _asked(view, exchange_id, entry)
-                if not token.datasets or asked.dataset in token.datasets:
+                summary = _summarize(view, exchange_id, entry)
+                if not token.datasets or summary.dataset in token.datasets:
                     if len(items) >= limit:
-                        return AskedPage(items=items, next=last.hex())
-                    items.append(asked)
+                        return ExchangePage(items=items, next=last.hex())
+                    items.append(summary)
             last = exchange_id
-    return AskedPage(items=items, next=None)
+    return ExchangePage(items=items, next=None)
 
 
 def _may_see(token: Token, entry: ConsumerEntry) -> bool:
-    """Return whether the token's role allows it to see an exchange: an app sees only its own."""
+    """Return whether the token's role may see an exchange. An application sees only its own."""
     return token.role != "app" or entry.app == token.name
 
 
-def _asked(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> ExchangeSummary:
+def _summarize(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> ExchangeSummary:
     receipt, failed = entry.receipt_record, entry.failed
-    place = None if receipt is None else find_record(view.reader.get, receipt)
-    known = grant(view, entry.grant_id)
-    assert known is not None, "what was asked for has its grant"
-    leaf = None if place is None else read_leaf(view.reader.get, place.leaf_index)
+    location = None if receipt is None else find_record(view.reader.get, receipt)
+    grant_state = get_grant(view, entry.grant_id)
+    assert grant_state is not None, "every requested exchange has a grant"
+    leaf = None if location is None else read_leaf(view.reader.get, location.leaf_index)
     return ExchangeSummary(
         exchange_id=exchange_id.hex(),
         grant_id=entry.grant_id.hex(),
-        dataset=f"{known.request.provider}/{known.request.dataset}",
+        dataset=f"{grant_state.request.provider}/{grant_state.request.dataset}",
         receipt_record=None if receipt is None else receipt.hex(),
-        height=0 if place is None else place.height,
+        height=0 if location is None else location.height,
         time_ms=parse_leaf(leaf).header.created_ms if leaf else failed.time_ms if failed else 0,
         case=entry.case,
         actor=entry.actor,
@@ -221,112 +234,118 @@ def _asked(view: StateView, exchange_id: bytes, entry: ConsumerEntry) -> Exchang
     )
 
 
-def _failure(failed: NoData) -> ExchangeFailure:
-    explained = REFUSALS.get(failed.code) or FAILURES.get(failed.code)
-    remedy = "" if explained is None else explained.remedy
+def _failure(failed: StoredFailure) -> ExchangeFailure:
+    explanation = REFUSALS.get(failed.code) or FAILURES.get(failed.code)
+    remedy = "" if explanation is None else explanation.remedy
     return ExchangeFailure(code=failed.code, detail=failed.detail, remedy=remedy)
 
 
 @router.get("/{exchange_id}")
-async def show_exchange(
-    service: ServiceDep,
-    token: Asker,
+async def get_exchange(
+    department: DepartmentDep,
+    token: AppOrAuditor,
     exchange_id: Annotated[Hex32, Path()],
     reason: ReasonQuery = "",
 ) -> ExchangeSummary:
     """Get one exchange that this node requested, with the blindings that open its receipt.
 
-    An app sees only its own exchanges. A look at another's leaves a certified record on the ledger
-    first.
+    An application sees only its own exchanges. Access to another token's exchange is first logged
+    in a certified audit record.
     """
-    shown, is_own = await run_in_threadpool(_one, service, token, exchange_id)
+    summary, is_own = await run_in_threadpool(_load_exchange, department, token, exchange_id)
     if not is_own:
-        about, secret = bytes.fromhex(exchange_id), _secret(shown)
-        await record_look(service, token, reason, act="exchanges-shown", about=about, secret=secret)
-    return shown
+        about, secret = bytes.fromhex(exchange_id), _sensitive_values(summary)
+        await log_data_access(
+            department, token, reason, act="exchanges-shown", about=about, secret=secret
+        )
+    return summary
 
 
-def _secret(shown: ExchangeSummary) -> tuple[object, ...]:
-    """Return what the reason of a look at an exchange must not repeat."""
-    return shown.case, shown.actor, shown.query.get("where")
+def _sensitive_values(summary: ExchangeSummary) -> tuple[object, ...]:
+    """Return the values of an exchange that must not appear in the audit record's reason."""
+    return summary.case, summary.actor, summary.query.get("where")
 
 
-def _one(service: Department, token: Token, exchange_id: str) -> tuple[ExchangeSummary, bool]:
-    """Return an exchange, and whether this token asked for it. Raises Problem."""
-    entry = service.vault.get(bytes.fromhex(exchange_id))
+def _load_exchange(
+    department: Department, token: Token, exchange_id: str
+) -> tuple[ExchangeSummary, bool]:
+    """Return an exchange, and whether this token requested it. Raises Problem if not visible."""
+    entry = department.vault.get(bytes.fromhex(exchange_id))
     if not isinstance(entry, ConsumerEntry) or not _may_see(token, entry):
-        raise Problem("not-found", f"no exchange {exchange_id} that {token.name} may see")
-    with snapshot_of(service) as view:
-        shown = _asked(view, bytes.fromhex(exchange_id), entry)
-    check_scope(token, shown.dataset)
-    return shown, entry.app == token.name
+        raise Problem("not-found", f"there is no exchange {exchange_id} that {token.name} may see")
+    with open_snapshot(department) as view:
+        summary = _summarize(view, bytes.fromhex(exchange_id), entry)
+    check_scope(token, summary.dataset)
+    return summary, entry.app == token.name
 
 
 @router.get("/{exchange_id}/rows")
-async def more_rows(
-    service: ServiceDep,
+async def get_exchange_rows(
+    department: DepartmentDep,
     token: App,
     exchange_id: Annotated[Hex32, Path()],
-    start: Annotated[int, Query(ge=0, lt=2**31, description="`next` of the page before")],
+    start: Annotated[int, Query(ge=0, lt=2**31, description="`next` from the previous page")],
 ) -> ExchangeResult:
     """Get the next rows of a large result, under the same receipt."""
-    received = service.consumer.kept(bytes.fromhex(exchange_id), token.name)
+    received = department.consumer.get_retained(bytes.fromhex(exchange_id), token.name)
     if received is None:
-        raise Problem("not-found", f"no rows of {exchange_id} are kept for this app")
+        raise Problem("not-found", f"no rows of {exchange_id} are stored for this application")
     if start >= received.chunks:
-        detail = f"no page begins at {start}: `start` is `next` of the page before, not a row"
+        detail = (
+            f"no page starts at {start}; `start` is `next` from the previous page, not a row number"
+        )
         raise Problem("not-found", detail)
-    known = grant(service.node.executed_view(), received.grant_id)
-    assert known is not None, "what came under a grant has it"
-    check_scope(token, f"{known.request.provider}/{known.request.dataset}")
-    timeout_s = service.node.config.http.wait_timeout_ms / 1000
+    grant_state = get_grant(department.node.executed_view(), received.grant_id)
+    assert grant_state is not None, "every received result has a grant"
+    check_scope(token, f"{grant_state.request.provider}/{grant_state.request.dataset}")
+    timeout_s = department.node.config.http.wait_timeout_ms / 1000
     try:
-        await service.consumer.check_standing(
+        await department.consumer.check_grant_valid(
             received.grant_id, received.version, timeout_s=timeout_s
         )
     except ExchangeRefused as error:
         raise _problem(error) from None
     try:
-        page = await _page(received, start)
+        page = await _get_page(received, start)
     except Discarded:
-        raise Problem("not-found", f"rows of {exchange_id} are kept no longer") from None
-    _check_token(service, token, received)
-    if page.next is None:  # the app may ask again if this page is lost
-        received.result.spare()
+        raise Problem("not-found", f"the rows of {exchange_id} are no longer stored") from None
+    _check_token(department, token, received)
+    if page.next is None:  # the application may retry if this page is lost
+        received.result.mark_evictable()
     return page
 
 
-async def _first_page(service: ServiceDep, received: DataResponse, app: str) -> ExchangeResult:
-    """Return the first chunks of a result, and keep it if it has more.
+async def _first_page(department: Department, received: DataResponse, app: str) -> ExchangeResult:
+    """Return the first page of a result, and retain the result if it has more pages.
 
-    Small results are not kept, so that many of them cannot displace another app's rows.
+    Single-page results are not retained, so that they cannot evict another application's rows.
     """
     page = None
     try:
-        page = await _page(received, 0)
+        page = await _get_page(received, 0)
     finally:
         if page is None or page.next is None:
             received.close()
     if page.next is not None:
-        service.consumer.keep(received, app)
+        department.consumer.retain(received, app)
     return page
 
 
-async def _page(received: DataResponse, start: int) -> ExchangeResult:
-    """Return the next chunks of a result. Raises Discarded."""
+async def _get_page(received: DataResponse, start: int) -> ExchangeResult:
+    """Return the page that begins at chunk `start`. Raises Discarded if the result was evicted."""
     if received.result.is_small:
-        return _read(received, start)
-    return await asyncio.to_thread(_read, received, start)
+        return _read_page(received, start)
+    return await asyncio.to_thread(_read_page, received, start)
 
 
-def _read(received: DataResponse, start: int) -> ExchangeResult:
-    """Return chunks of a result. Blocks unless it is small."""
+def _read_page(received: DataResponse, start: int) -> ExchangeResult:
+    """Read one page of a result. Blocks unless the result is small."""
     stop = min(start + PAGE_CHUNKS, received.chunks)
-    answers = [received.answer(number) for number in range(start, stop)]
+    chunks = [received.read_chunk(number) for number in range(start, stop)]
     return ExchangeResult(
         exchange_id=received.exchange_id.hex(),
-        fields=list(answers[0].fields),
-        rows=[list(row) for answer in answers for row in answer.rows],
+        fields=list(chunks[0].fields),
+        rows=[list(row) for chunk in chunks for row in chunk.rows],
         receipt_record=received.receipt_record.hex(),
         height=received.height,
         leaf_index=received.leaf_index,
@@ -345,34 +364,39 @@ def _problem(error: ExchangeRefused) -> Problem:
     return Problem("exchange-failed", error.detail, code=error.code)
 
 
-def _verdict(service: ServiceDep, wanted: ExchangeRequestBody) -> DryRunResult:
-    """Predict the provider's decision from this node's copy of the ledger and the query.
+def _dry_run(department: Department, payload: ExchangeRequestBody) -> DryRunResult:
+    """Predict the provider's decision from the query and this node's copy of the ledger.
 
-    Raises QueryRefused.
+    Raises:
+        QueryRefused: The query is not valid for this grant.
     """
-    view = service.node.executed_view()
-    known = grant(view, bytes.fromhex(wanted.grant_id))
-    assert known is not None
-    now_ms = service.node.ledger_clock.now_ms()
-    asked = ExchangeRequest(
+    view = department.node.executed_view()
+    grant_state = get_grant(view, bytes.fromhex(payload.grant_id))
+    assert grant_state is not None
+    now_ms = department.node.ledger_clock.now_ms()
+    request = ExchangeRequest(
         version=1,
-        ledger_id=service.node.ledger_id,
-        grant_id=known.grant_id,
+        ledger_id=department.node.ledger_id,
+        grant_id=grant_state.grant_id,
         exchange_id=bytes(32),
-        consumer=service.author.department,
+        consumer=department.signer.department,
         actor=bytes(32),
-        grant_version=known.version,
-        purpose=wanted.purpose,
-        fields=tuple(wanted.fields or known.request.fields),
-        query=query_bytes(wanted.query),
+        grant_version=grant_state.version,
+        purpose=payload.purpose,
+        fields=tuple(payload.fields or grant_state.request.fields),
+        query=encode_query(payload.query),
         request_blinding=bytes(32),
         case=bytes(32),
         created_ms=now_ms,
     )
-    refusal = admissible(view, known, asked, provider=known.request.provider, time_ms=now_ms)
-    offered = dataset(view, known.request.provider, known.request.dataset)
+    refusal = check_exchange_request(
+        view, grant_state, request, provider=grant_state.request.provider, time_ms=now_ms
+    )
+    offered = get_dataset(view, grant_state.request.provider, grant_state.request.dataset)
     if refusal is None and offered is not None:
-        refusal = unnamed(query_of(asked, known, offered), known, offered)
+        refusal = check_subjects_named(
+            parse_request_query(request, grant_state, offered), grant_state, offered
+        )
     if refusal is None:
         return DryRunResult(allowed=True)
     remedy = REFUSALS[refusal.code].remedy

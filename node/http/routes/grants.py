@@ -1,4 +1,4 @@
-"""Routes of grants: request, decide, look up."""
+"""Grant routes: request, decide and look up."""
 
 from collections.abc import Sequence
 from difflib import get_close_matches
@@ -9,71 +9,66 @@ import msgspec
 from fastapi import APIRouter, Query
 
 from contracts import grants as contract
-from contracts.grants import grant, parse_grant
+from contracts.grants import get_grant as grant
+from contracts.grants import parse_grant
 from contracts.limits import Hours, Limits, Rate
-from contracts.state import acts_list, receipts_list
-from contracts.vocabularies import terms_in_force
+from contracts.state import grant_events_list, receipts_list
+from contracts.vocabularies import get_current_terms
 from ledger import store_keys
-from ledger.store_keys import find_record, place_of, read_leaf
-from node.http.authorization import GrantPath, Reader, ServiceDep, Steward
-from node.http.pagination import (
-    Consistent,
-    CursorQuery,
-    LimitQuery,
-    grant_view,
-    page,
-    record_view,
-    snapshot_of,
-)
+from ledger.store_keys import find_record, hash_key, read_leaf
+from node.http.authorization import DepartmentDep, GrantPath, Reader, Steward
+from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
 from node.http.parameters import check_departments
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
     Decision,
+    DeferralBody,
     DryRunResult,
     GrantLimits,
     GrantPage,
-    GrantPart,
     GrantRequestBody,
     GrantView,
     Name,
-    NewDeferral,
+    PartialApprovalBody,
     RecordPage,
     WriteResult,
 )
+from node.http.serializers import grant_view, record_view
 from node.http.submit import Options, write
+from node.tasks.department import Department
 
 router = APIRouter(prefix="/grants", tags=["grants"], route_class=StrictRoute)
 
 VersionQuery = Annotated[
     int | None,
-    Query(ge=1, lt=2**63, description="the version meant; by default the one that waits"),
+    Query(ge=1, lt=2**63, description="the grant version; defaults to the pending one"),
 ]
 
 YEAR_MS = 365 * 86_400_000
-"""Validity of a grant if the request does not name one."""
+"""Default validity period of a grant."""
 
-CLOCKS_APART_MS = 60_000
-"""How far a clock may have gone back between two tries of a request, in milliseconds."""
+CLOCK_SKEW_MS = 60_000
+"""How far a clock may have moved backwards between two attempts of a request."""
 
 _PREFIX = store_keys.STATE_VALUE + b"grant/"
 
 
 @router.post("", status_code=201)
 async def request_grant(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
-    wanted: GrantRequestBody,
+    payload: GrantRequestBody,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Request a grant from a provider. The record id in the answer is the grant's id."""
-    body = partial(requested, service, wanted)
-    return await write(service, token, options, kind="grant.request", body=body)
+    """Request a grant from a provider. The record ID in the response is the grant's ID."""
+    body = partial(build_grant_request, department, payload)
+    return await write(department, token, options, kind="grant.request", body=body)
 
 
 @router.get("", dependencies=[Consistent])
 def list_grants(
-    service: ServiceDep,
+    department: DepartmentDep,
     _: Reader,
     consumer: Annotated[Name | None, Query()] = None,
     provider: Annotated[Name | None, Query()] = None,
@@ -82,315 +77,345 @@ def list_grants(
         Query(),
     ] = None,
     overdue: Annotated[
-        bool | None, Query(description="only those whose deciders are late, or are not")
+        bool | None, Query(description="filter by whether the decision is overdue")
     ] = None,
-    waits_for: Annotated[
-        Name | None, Query(description="only those with which it is this department's turn, or me")
+    awaiting: Annotated[
+        Name | None,
+        Query(description="only grants awaiting an action by this department; `me` for your own"),
     ] = None,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
 ) -> GrantPage:
-    """List grants, filtered by the queries."""
-    now_ms = service.node.ledger_clock.now_ms()
-    if waits_for == "me":
-        waits_for = service.author.department
-    with snapshot_of(service) as view:
-        check_departments(view, consumer, provider, waits_for)
+    """List grants, with optional filters."""
+    now_ms = department.node.ledger_clock.now_ms()
+    if awaiting == "me":
+        awaiting = department.signer.department
+    with open_snapshot(department) as view:
+        check_departments(view, consumer, provider, awaiting)
 
         def parse(_: bytes, value: bytes) -> GrantView | None:
-            known = parse_grant(value)
-            fits = (
-                consumer in (None, known.consumer)
-                and provider in (None, known.request.provider)
-                and status in (None, known.status)
+            grant_state = parse_grant(value)
+            matches = (
+                consumer in (None, grant_state.consumer)
+                and provider in (None, grant_state.request.provider)
+                and status in (None, grant_state.status)
             )
-            if waits_for is not None:
-                found = contract.turn(view, known, time_ms=now_ms)
-                fits = fits and found is not None and waits_for in found.departments
-            if not fits:
+            if awaiting is not None:
+                upcoming = contract.get_next_action(view, grant_state, time_ms=now_ms)
+                matches = matches and upcoming is not None and awaiting in upcoming.departments
+            if not matches:
                 return None
-            shown = grant_view(view, known, time_ms=now_ms)
-            return shown if overdue in (None, shown.overdue) else None
+            item = grant_view(view, grant_state, time_ms=now_ms)
+            return item if overdue in (None, item.overdue) else None
 
-        items, following = page(service, view, _PREFIX, cursor, limit, parse)
-    return GrantPage(items=items, next=following)
+        items, next_cursor = paginate(department, view, _PREFIX, cursor, limit, parse)
+    return GrantPage(items=items, next=next_cursor)
 
 
 @router.get("/{grant_id}", dependencies=[Consistent])
-def show_grant(service: ServiceDep, _: Reader, grant_id: GrantPath) -> GrantView:
-    """Get one grant. `lets_through` tells whether it allows an exchange now."""
-    view = service.node.view()
-    known = grant(view, bytes.fromhex(grant_id))
-    if known is None:
+def get_grant(department: DepartmentDep, _: Reader, grant_id: GrantPath) -> GrantView:
+    """Get one grant. `allows_exchange` says whether an exchange is possible now."""
+    view = department.node.view()
+    grant_state = grant(view, bytes.fromhex(grant_id))
+    if grant_state is None:
         raise Problem("not-found", f"there is no grant {grant_id}")
-    return grant_view(view, known, time_ms=service.node.ledger_clock.now_ms())
+    return grant_view(view, grant_state, time_ms=department.node.ledger_clock.now_ms())
 
 
 @router.get("/{grant_id}/receipts", dependencies=[Consistent])
 def list_receipts(
-    service: ServiceDep,
+    department: DepartmentDep,
     _: Reader,
     grant_id: GrantPath,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
 ) -> RecordPage:
-    """List the receipt records under a grant, in the order of the ledger."""
-    return _records(service, grant_id, receipts_list(bytes.fromhex(grant_id)), cursor, limit)
+    """List the receipt records under a grant, in ledger order."""
+    return _record_page(department, grant_id, receipts_list(bytes.fromhex(grant_id)), cursor, limit)
 
 
 @router.get("/{grant_id}/history", dependencies=[Consistent])
-def list_acts(
-    service: ServiceDep,
+def list_grant_history(
+    department: DepartmentDep,
     _: Reader,
     grant_id: GrantPath,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
 ) -> RecordPage:
-    """List everything done about a grant, and by whom, in the order of the ledger."""
-    return _records(service, grant_id, acts_list(bytes.fromhex(grant_id)), cursor, limit)
+    """List every action on a grant, and who took it, in ledger order."""
+    return _record_page(
+        department, grant_id, grant_events_list(bytes.fromhex(grant_id)), cursor, limit
+    )
 
 
-def _records(
-    service: ServiceDep, grant_id: str, list_key: bytes, cursor: str | None, limit: int
+def _record_page(
+    department: Department, grant_id: str, list_key: bytes, cursor: str | None, limit: int
 ) -> RecordPage:
     """Return a page of records from one of the grant's lists."""
-    with snapshot_of(service) as view:
+    with open_snapshot(department) as view:
         if grant(view, bytes.fromhex(grant_id)) is None:
             raise Problem("not-found", f"there is no grant {grant_id}")
         reader = view.reader
 
         def parse(_: bytes, item: bytes) -> object:
-            place = find_record(reader.get, item[:32])
-            assert place is not None, "a record of a list is on the ledger"
-            leaf = read_leaf(reader.get, place.leaf_index)
-            return record_view(leaf, **place._asdict(), raw=None)
+            location = find_record(reader.get, item[:32])
+            assert location is not None, "a listed record is on the ledger"
+            leaf = read_leaf(reader.get, location.leaf_index)
+            return record_view(leaf, **location._asdict(), raw=None)
 
-        prefix = store_keys.LIST_ITEM + place_of(list_key)
-        items, following = page(service, view, prefix, cursor, limit, parse)
-    return RecordPage(items=items, next=following)
+        prefix = store_keys.LIST_ITEM + hash_key(list_key)
+        items, next_cursor = paginate(department, view, prefix, cursor, limit, parse)
+    return RecordPage(items=items, next=next_cursor)
 
 
 @router.post("/{grant_id}/amend")
 async def amend_grant(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
     grant_id: GrantPath,
-    wanted: GrantRequestBody,
+    payload: GrantRequestBody,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Request another version of a grant as its consumer, to change or renew it.
+    """Request a new version of a grant as its consumer, to change or renew it.
 
-    It begins when it is approved, so `valid_from_ms` may not be later than now.
+    The version takes effect on approval, so `valid_from_ms` may not be in the future.
     """
 
-    def body(first: contract.GrantAmend | None) -> contract.GrantAmend:
-        request = requested(service, wanted, None if first is None else first.request)
-        known = grant(service.node.view(), bytes.fromhex(grant_id))
-        shown = (wanted.disclosure, wanted.deferred_until_ms)
-        if known is not None and shown in (
+    def body(first_attempt: contract.GrantAmend | None) -> contract.GrantAmend:
+        request = build_grant_request(
+            department, payload, None if first_attempt is None else first_attempt.request
+        )
+        grant_state = grant(department.node.view(), bytes.fromhex(grant_id))
+        disclosure = (payload.disclosure, payload.deferred_until_ms)
+        if grant_state is not None and disclosure in (
             (None, 0),
-            (known.request.disclosure, known.disclosed_from_ms),  # as `GET` shows it
+            (grant_state.request.disclosure, grant_state.disclosed_from_ms),  # as `GET` returns it
         ):
-            kept = {name: getattr(known.request, name) for name in contract.DISCLOSURE_FIELDS}
-            request = msgspec.structs.replace(request, **kept)
+            unchanged = {
+                name: getattr(grant_state.request, name) for name in contract.DISCLOSURE_FIELDS
+            }
+            request = msgspec.structs.replace(request, **unchanged)
         return contract.GrantAmend(bytes.fromhex(grant_id), request)
 
-    return await write(service, token, options, kind="grant.amend", body=body)
+    return await write(department, token, options, kind="grant.amend", body=body)
 
 
 @router.post("/{grant_id}/accept")
 async def accept_grant(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
     grant_id: GrantPath,
     options: Options,
     version: VersionQuery = None,
 ) -> WriteResult | DryRunResult:
-    """Take a waiting version into review, as the provider."""
+    """Start the review of a pending version, as the provider."""
 
-    def body(first: contract.GrantAccept | None) -> contract.GrantAccept:
-        named = version or _waiting(service, grant_id, first)
-        return contract.GrantAccept(bytes.fromhex(grant_id), named)
+    def body(first_attempt: contract.GrantAccept | None) -> contract.GrantAccept:
+        target_version = version or _pending_version(department, grant_id, first_attempt)
+        return contract.GrantAccept(bytes.fromhex(grant_id), target_version)
 
-    return await write(service, token, options, kind="grant.accept", body=body)
+    return await write(department, token, options, kind="grant.accept", body=body)
 
 
 @router.post("/{grant_id}/approve")
 async def approve_grant(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
     grant_id: GrantPath,
     options: Options,
-    part: GrantPart | None = None,
+    part: PartialApprovalBody | None = None,
     version: VersionQuery = None,
 ) -> WriteResult | DryRunResult:
-    """Approve a waiting version, as the provider or a co-approver. With a body: a part of it.
+    """Approve a pending version, as the provider or a co-approver. A body approves only part of it.
 
-    The grant then allows what every decider has approved. `GET /v1/grants/{grant_id}` shows in
-    `wanted` what its consumer had requested.
+    The grant then allows what every approver has approved. `original_request` in
+    `GET /v1/grants/{grant_id}` shows what the consumer requested.
     """
 
-    def body(first: contract.GrantApprove | None) -> contract.GrantApprove:
-        named = version or _waiting(service, grant_id, first)
-        known = None if part is None else grant(service.node.view(), bytes.fromhex(grant_id))
-        if part is None or known is None:
-            return contract.GrantApprove(bytes.fromhex(grant_id), named)
-        request = known.asked if known.pending is not None else known.wanted or known.request
-        return contract.GrantApprove(bytes.fromhex(grant_id), named, part_of(request, part))
+    def body(first_attempt: contract.GrantApprove | None) -> contract.GrantApprove:
+        target_version = version or _pending_version(department, grant_id, first_attempt)
+        grant_state = (
+            None if part is None else grant(department.node.view(), bytes.fromhex(grant_id))
+        )
+        if part is None or grant_state is None:
+            return contract.GrantApprove(bytes.fromhex(grant_id), target_version)
+        request = (
+            grant_state.latest_request
+            if grant_state.pending is not None
+            else grant_state.original_request or grant_state.request
+        )
+        return contract.GrantApprove(
+            bytes.fromhex(grant_id), target_version, build_partial_approval(request, part)
+        )
 
-    return await write(service, token, options, kind="grant.approve", body=body)
+    return await write(department, token, options, kind="grant.approve", body=body)
 
 
 @router.post("/{grant_id}/defer")
 async def defer_grant(
-    service: ServiceDep, token: Steward, grant_id: GrantPath, wanted: NewDeferral, options: Options
+    department: DepartmentDep,
+    token: Steward,
+    grant_id: GrantPath,
+    payload: DeferralBody,
+    options: Options,
 ) -> WriteResult | DryRunResult:
-    """Move the end of a grant's deferral, as the provider or a co-approver."""
-    body = contract.GrantDefer(bytes.fromhex(grant_id), wanted.until_ms, wanted.reason)
-    return await write(service, token, options, kind="grant.defer", body=body)
+    """Change the end of a grant's deferral, as the provider or a co-approver."""
+    body = contract.GrantDefer(bytes.fromhex(grant_id), payload.until_ms, payload.reason)
+    return await write(department, token, options, kind="grant.defer", body=body)
 
 
-def _reply(word: str, words: str) -> None:
-    """Add a route that comments on a waiting version."""
+def _add_reply_route(action: str, description: str) -> None:
+    """Register a route that responds to a pending version with a reason."""
 
     async def reply(
-        service: ServiceDep,
+        department: DepartmentDep,
         token: Steward,
         grant_id: GrantPath,
         decision: Decision,
         options: Options,
         version: VersionQuery = None,
     ) -> WriteResult | DryRunResult:
-        def body(first: contract.GrantReply | None) -> contract.GrantReply:
-            named = version or _waiting(service, grant_id, first)
-            return contract.GrantReply(bytes.fromhex(grant_id), decision.reason, named)
+        def body(first_attempt: contract.GrantReply | None) -> contract.GrantReply:
+            target_version = version or _pending_version(department, grant_id, first_attempt)
+            return contract.GrantReply(bytes.fromhex(grant_id), decision.reason, target_version)
 
-        return await write(service, token, options, kind=f"grant.{word}", body=body)
+        return await write(department, token, options, kind=f"grant.{action}", body=body)
 
-    router.post(f"/{{grant_id}}/{word}", name=f"{word}_grant", description=words)(reply)
+    router.post(f"/{{grant_id}}/{action}", name=f"{action}_grant", description=description)(reply)
 
 
-def _decide(word: str, words: str) -> None:
-    """Add a route that suspends, resumes or ends a whole grant."""
+def _add_decision_route(action: str, description: str) -> None:
+    """Register a route that suspends, resumes or ends a whole grant."""
 
     async def decide(
-        service: ServiceDep,
+        department: DepartmentDep,
         token: Steward,
         grant_id: GrantPath,
         decision: Decision,
         options: Options,
     ) -> WriteResult | DryRunResult:
         body = contract.GrantDecision(bytes.fromhex(grant_id), decision.reason)
-        return await write(service, token, options, kind=f"grant.{word}", body=body)
+        return await write(department, token, options, kind=f"grant.{action}", body=body)
 
-    router.post(f"/{{grant_id}}/{word}", name=f"{word}_grant", description=words)(decide)
+    router.post(f"/{{grant_id}}/{action}", name=f"{action}_grant", description=description)(decide)
 
 
-_reply("ask", "Ask the consumer for more information, as the provider or a co-approver.")
-_reply("answer", "Answer that question, as the consumer.")
-_reply("refuse", "Refuse a waiting version with a reason, as the provider or a co-approver.")
-_reply(
-    "retract", "Take back a waiting version, as the consumer. A version in force stays in force."
+_add_reply_route("ask", "Ask the consumer for more information, as the provider or a co-approver.")
+_add_reply_route("answer", "Answer an approver's question, as the consumer.")
+_add_reply_route(
+    "refuse", "Refuse a pending version with a reason, as the provider or a co-approver."
 )
-_decide("suspend", "Suspend a grant, as the provider or a co-approver.")
-_decide("resume", "End this department's suspension of a grant. Those of others stay.")
-_decide("revoke", "End a grant at once, as the provider or a co-approver.")
-_decide("withdraw", "Give a grant back, as the consumer.")
+_add_reply_route(
+    "retract", "Retract a pending version, as the consumer. The current version stays in force."
+)
+_add_decision_route("suspend", "Suspend a grant, as the provider or a co-approver.")
+_add_decision_route(
+    "resume", "Lift this department's suspension of a grant. Suspensions by others remain."
+)
+_add_decision_route("revoke", "Revoke a grant immediately, as the provider or a co-approver.")
+_add_decision_route("withdraw", "Relinquish a grant, as the consumer.")
 
 
-def requested(
-    service: ServiceDep, wanted: GrantRequestBody, first: contract.GrantRequest | None
+def build_grant_request(
+    department: Department,
+    payload: GrantRequestBody,
+    first_attempt: contract.GrantRequest | None,
 ) -> contract.GrantRequest:
-    """Convert a request to the contract's form. Raises Problem if a term is not in the vocabulary.
+    """Convert a request body to the contract's type, filling in defaults.
 
-    first: the first try of a repeated request, whose start time is kept. If that time is still to
-    come, the request is another one.
+    Args:
+        first_attempt: The first attempt of a retried request. Its start time is reused, unless that
+            is in the future, which means that this is a different request.
+
+    Raises:
+        Problem: The purpose or legal basis is not in the vocabulary.
     """
-    terms = terms_in_force(service.node.view())
-    check_term("unknown-purpose", wanted.purpose, terms.purposes)
-    check_term("unknown-legal-basis", wanted.legal_basis, terms.legal_bases)
-    from_ms = wanted.valid_from_ms
+    terms = get_current_terms(department.node.view())
+    check_term("unknown-purpose", payload.purpose, terms.purposes)
+    check_term("unknown-legal-basis", payload.legal_basis, terms.legal_bases)
+    from_ms = payload.valid_from_ms
     if from_ms is None:
-        from_ms = service.node.ledger_clock.now_ms()
-        if first is not None and first.valid_from_ms < from_ms + CLOCKS_APART_MS:
-            from_ms = first.valid_from_ms
-    until_ms = wanted.valid_until_ms
+        from_ms = department.node.ledger_clock.now_ms()
+        if first_attempt is not None and first_attempt.valid_from_ms < from_ms + CLOCK_SKEW_MS:
+            from_ms = first_attempt.valid_from_ms
+    until_ms = payload.valid_until_ms
     if until_ms is None:
-        until_ms = min(from_ms + (wanted.valid_for_ms or YEAR_MS), 2**63 - 1)
+        until_ms = min(from_ms + (payload.valid_for_ms or YEAR_MS), 2**63 - 1)
     return contract.GrantRequest(
-        provider=wanted.provider,
-        dataset=wanted.dataset,
-        fields=tuple(sorted(wanted.fields)),
-        purpose=wanted.purpose,
-        description=wanted.description,
-        legal_basis=wanted.legal_basis,
-        legal_reference=wanted.legal_reference,
+        provider=payload.provider,
+        dataset=payload.dataset,
+        fields=tuple(sorted(payload.fields)),
+        purpose=payload.purpose,
+        description=payload.description,
+        legal_basis=payload.legal_basis,
+        legal_reference=payload.legal_reference,
         valid_from_ms=from_ms,
         valid_until_ms=until_ms,
-        limits=_limits(wanted.limits),
-        onward=wanted.onward,
-        disclosure=wanted.disclosure or "open",
-        deferred_until_ms=wanted.deferred_until_ms,
+        limits=_convert_limits(payload.limits),
+        onward=payload.onward,
+        disclosure=payload.disclosure or "open",
+        deferred_until_ms=payload.deferred_until_ms,
     )
 
 
-def _limits(given: GrantLimits) -> Limits:
-    """Convert limits to the contract's form."""
-    rate = None if given.rate is None else Rate(given.rate.exchanges, given.rate.window_ms)
+def _convert_limits(limits: GrantLimits) -> Limits:
+    rate = None if limits.rate is None else Rate(limits.rate.exchanges, limits.rate.window_ms)
     hours = None
-    if given.hours is not None:
-        hours = Hours(given.hours.from_minute, given.hours.until_minute, given.hours.utc_offset)
+    if limits.hours is not None:
+        hours = Hours(limits.hours.from_minute, limits.hours.until_minute, limits.hours.utc_offset)
     return Limits(
-        exchanges_max=given.exchanges_max,
-        rows_max=given.rows_max,
-        size_bytes_max=given.size_bytes_max,
+        exchanges_max=limits.exchanges_max,
+        rows_max=limits.rows_max,
+        size_bytes_max=limits.size_bytes_max,
         rate=rate,
         hours=hours,
-        subjects_max=given.subjects_max,
-        subjects_named=given.subjects_named,
+        subjects_max=limits.subjects_max,
+        subjects_named=limits.subjects_named,
     )
 
 
-def part_of(request: contract.GrantRequest, given: GrantPart) -> contract.PartialApproval:
-    """Convert a part to the contract's form. Everything that is left out stays as requested."""
+def build_partial_approval(
+    request: contract.GrantRequest, part: PartialApprovalBody
+) -> contract.PartialApproval:
+    """Convert a partial approval to the contract's type. Omitted values stay as requested."""
     limits = request.limits
-    if given.limits is not None:
-        wanted = _limits(given.limits)
-        chosen = {name: getattr(wanted, name) for name in given.limits.model_fields_set}
-        limits = msgspec.structs.replace(limits, **chosen)
-    until_ms = request.valid_until_ms if given.valid_until_ms is None else given.valid_until_ms
+    if part.limits is not None:
+        converted = _convert_limits(part.limits)
+        overrides = {name: getattr(converted, name) for name in part.limits.model_fields_set}
+        limits = msgspec.structs.replace(limits, **overrides)
+    until_ms = request.valid_until_ms if part.valid_until_ms is None else part.valid_until_ms
     return contract.PartialApproval(
-        fields=request.fields if given.fields is None else tuple(sorted(given.fields)),
+        fields=request.fields if part.fields is None else tuple(sorted(part.fields)),
         valid_until_ms=until_ms,
         limits=limits,
-        onward=request.onward if given.onward is None else given.onward,
+        onward=request.onward if part.onward is None else part.onward,
     )
 
 
-def check_term(code: str, given: str, known: Sequence[str]) -> None:
+def check_term(code: str, term: str, vocabulary: Sequence[str]) -> None:
     """Raise Problem unless the term is known. The error suggests similar terms."""
-    if given in known:
+    if term in vocabulary:
         return
-    plain = {name.partition(":")[2].lower(): name for name in known}
-    near = get_close_matches(given.rpartition(":")[2].lower(), plain, n=3)
+    by_local_name = {name.partition(":")[2].lower(): name for name in vocabulary}
+    similar = get_close_matches(term.rpartition(":")[2].lower(), by_local_name, n=3)
     hint = (
-        f"did you mean {' or '.join(plain[each] for each in near)}?"
-        if near
-        else (f"the vocabulary has {', '.join(known)}")
+        f"did you mean {' or '.join(by_local_name[each] for each in similar)}?"
+        if similar
+        else (f"the vocabulary has {', '.join(vocabulary)}")
     )
-    raise Problem("refused", f"{given}: {hint}", code=code)
+    raise Problem("refused", f"{term}: {hint}", code=code)
 
 
-def _waiting(
-    service: ServiceDep,
+def _pending_version(
+    department: Department,
     grant_id: str,
-    first: contract.GrantAccept | contract.GrantApprove | contract.GrantReply | None,
+    first_attempt: contract.GrantAccept | contract.GrantApprove | contract.GrantReply | None,
 ) -> int:
-    """Return the version that waits by this node's ledger, else the one that the first try named.
+    """Return the pending version on this node's ledger, or else that of the first attempt.
 
-    So a key that was used for one version is refused for the next one.
+    As a result, an idempotency key that was used for one version is rejected for the next.
     """
-    known = grant(service.node.view(), bytes.fromhex(grant_id))
-    if known is not None and known.pending is not None:
-        return known.pending.version
-    return 1 if first is None else first.version
+    grant_state = grant(department.node.view(), bytes.fromhex(grant_id))
+    if grant_state is not None and grant_state.pending is not None:
+        return grant_state.pending.version
+    return 1 if first_attempt is None else first_attempt.version

@@ -1,6 +1,6 @@
-"""Routes of health, readiness, status and metrics.
+"""Routes for health, readiness, status and metrics.
 
-They are coroutines, so that they also answer while every thread reads the ledger.
+They are coroutines, so that they respond even when all worker threads are busy.
 """
 
 from dataclasses import asdict
@@ -12,9 +12,9 @@ from starlette.responses import JSONResponse
 from consensus.leader import PeerProgress
 from contracts import consortium
 from ledger.types import NodeId
-from node.http.authorization import Operator, Reader, ServiceDep
-from node.http.media import answering
-from node.http.metrics import exposition
+from node.http.authorization import DepartmentDep, Operator, Reader
+from node.http.media import produces
+from node.http.metrics import render_metrics
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import NodeStatus, Readiness
@@ -22,49 +22,51 @@ from node.tasks.department import Department
 from node.tasks.health_checks import is_healthy
 
 router = APIRouter(tags=["operations"], route_class=StrictRoute)
-open_router = APIRouter(tags=["operations"])
+public_router = APIRouter(tags=["operations"])
 
 
-@open_router.get("/healthz")
-async def healthy(service: ServiceDep) -> dict[str, bool]:
-    """Check that the process answers. `healthy` is the verdict of `concordat-node doctor`."""
-    return {"healthy": service.health.is_healthy}
+@public_router.get("/healthz")
+async def check_health(department: DepartmentDep) -> dict[str, bool]:
+    """Check that the process is alive. `healthy` is the result of `concordat-node doctor`."""
+    return {"healthy": department.health.is_healthy}
 
 
-@open_router.get("/readyz", response_model=Readiness, responses={503: {"model": Readiness}})
-async def ready(service: ServiceDep) -> JSONResponse:
-    """Check that this node can have records certified: it takes part and there is a leader.
+@public_router.get("/readyz", response_model=Readiness, responses={503: {"model": Readiness}})
+async def check_readiness(department: DepartmentDep) -> JSONResponse:
+    """Check that this node can get records certified: it is participating and there is a leader.
 
-    Answers 503 if it cannot, and during maintenance. `waits_for` then names the obstacle. `healthy`
-    is the verdict of `concordat-node doctor`. It is false also for a fault that leaves the node
-    ready, as in a source.
+    Otherwise, and during maintenance, the status is 503 and `not_ready_reason` gives the cause.
+    `healthy` is the result of `concordat-node doctor`. It can be false on a ready node, for
+    example if a source fails.
     """
-    waits_for = _waits_for(service)
+    reason = _not_ready_reason(department)
     content = Readiness(
-        ready=waits_for is None,
-        healthy=service.health.is_healthy,
-        standing=service.node.standing.value,
-        waits_for=waits_for,
+        ready=reason is None,
+        healthy=department.health.is_healthy,
+        replica_status=department.node.standing.value,
+        not_ready_reason=reason,
     )
-    return JSONResponse(content.model_dump(), 200 if waits_for is None else 503)
+    return JSONResponse(content.model_dump(), 200 if reason is None else 503)
 
 
 @router.get("/status")
-async def status(service: ServiceDep, _: Reader) -> NodeStatus:
-    """Get this node's state: verdict, checks, height, leader, peers, alarms. `checks` are those of
-    `concordat-node doctor`. `waits_for` names an obstacle to writes. A hosted department sees no
-    checks or alarms: they are its host's."""
-    node, checks = service.node, service.health.checks
+async def get_status(department: DepartmentDep, _: Reader) -> NodeStatus:
+    """Get this node's status: health, checks, height, leader, peers and alarms.
+
+    `checks` are those of `concordat-node doctor`. `not_ready_reason` says what blocks writes. A
+    hosted department sees no checks or alarms, because they belong to its host.
+    """
+    node, checks = department.node, department.health.checks
     raft = node.replica.raft
     connected = node.network.connected if node.network is not None else frozenset()
     return NodeStatus(
-        department=service.author.department,
+        department=department.signer.department,
         node_id=node.identity.node_id.hex(),
         ledger_id=node.ledger_id.hex(),
         fingerprint=node.genesis.fingerprint,
         healthy=is_healthy(checks),
-        checks=[] if service.is_guest else [asdict(check) for check in checks],
-        standing=node.standing.value,
+        checks=[] if department.is_hosted else [asdict(check) for check in checks],
+        replica_status=node.standing.value,
         role=raft.role.value,
         term=raft.term,
         leader=None if raft.leader is None else raft.leader.hex(),
@@ -76,43 +78,43 @@ async def status(service: ServiceDep, _: Reader) -> NodeStatus:
         peers=[
             {
                 "node_id": peer.hex(),
-                "department": _department(service, peer),
+                "department": _department_of_node(department, peer),
                 "connected": peer in connected,
                 "match_index": _match_index(raft.progress(peer)),
             }
             for peer in node.replica.members
             if peer != node.identity.node_id
         ],
-        datasets_with_source=list(service.sources.datasets),
-        exchanges_in_flight=service.in_flight,
+        datasets_with_source=list(department.sources.datasets),
+        exchanges_in_flight=department.in_flight,
         messages_dropped=node.messages_dropped,
-        alarms=[] if service.is_guest else node.alarms.texts,
-        waits_for=_waits_for(service),
+        alarms=[] if department.is_hosted else node.alarms.texts,
+        not_ready_reason=_not_ready_reason(department),
     )
 
 
-@router.get("/metrics", **answering("text/plain"))
-async def metrics(service: ServiceDep, _: Operator) -> Response:
-    """Get this node's metrics in the format of Prometheus. A hosted department gets none."""
-    if service.is_guest:
-        detail = f"{service.node.department} runs this node, and sees its metrics"
+@router.get("/metrics", **produces("text/plain"))
+async def get_metrics(department: DepartmentDep, _: Operator) -> Response:
+    """Get this node's metrics in Prometheus format. Not available to hosted departments."""
+    if department.is_hosted:
+        detail = f"only {department.node.department}, which runs this node, may read its metrics"
         raise Problem("wrong-role", detail)
-    return Response(exposition(service), media_type=CONTENT_TYPE_LATEST)
+    return Response(render_metrics(department), media_type=CONTENT_TYPE_LATEST)
 
 
 def _match_index(progress: PeerProgress | None) -> int | None:
-    """Return the last index that the leader knows a peer to hold on disk."""
+    """Return the last log index that the leader knows the peer has persisted."""
     return None if progress is None else progress.match
 
 
-def _waits_for(service: Department) -> str | None:
-    """Describe why apps should use another node now, and the remedy, or return None."""
-    if service.node.in_maintenance:
-        return "this node is in maintenance. `concordat-node maintenance off` ends that"
-    obstacle = service.health.obstacle()
+def _not_ready_reason(department: Department) -> str | None:
+    """Return why applications should use another node, with the remedy, or None if it is ready."""
+    if department.node.in_maintenance:
+        return "this node is in maintenance mode. End it with `concordat-node maintenance off`"
+    obstacle = department.health.obstacle()
     return None if obstacle is None else f"{obstacle.text}. {obstacle.remedy}"
 
 
-def _department(service: Department, node_id: NodeId) -> str:
-    known = consortium.node(service.node.executed_view(), node_id)
-    return "" if known is None else known.department
+def _department_of_node(department: Department, node_id: NodeId) -> str:
+    state = consortium.get_node(department.node.executed_view(), node_id)
+    return "" if state is None else state.department

@@ -1,4 +1,4 @@
-"""Routes by which a portal shows people the uses of their data (`node.privacy.access_log`)."""
+"""The route through which a portal shows people their access log (`node.privacy.access_log`)."""
 
 import asyncio
 import base64
@@ -15,11 +15,11 @@ from fastapi import APIRouter
 from audit.proofs.build import Unprovable
 from audit.usage_index import LedgerUse, ShownUses, UnderGrant, use_at
 from contracts.calendars import DAY_MS
-from contracts.catalogue import PEOPLES_USES, dataset, parse_dataset
-from contracts.consortium import member, setting
-from contracts.grants import Grant, grant, standing, tags_key
-from contracts.refusals import REFUSALS, moment
-from contracts.usage_index import index_of, newest_index
+from contracts.catalogue import ACCESS_LOG_DATASET, get_dataset, parse_dataset
+from contracts.consortium import get_member, get_setting
+from contracts.grants import Grant, check_grant_valid, get_grant, get_subject_tag_key
+from contracts.refusals import REFUSALS, format_time
+from contracts.usage_index import get_index, get_latest_index
 from ledger import store_keys
 from ledger.codec import encode
 from ledger.errors import LedgerError
@@ -29,165 +29,183 @@ from node.credentials.tokens import Token
 from node.exchange.consumer import DataRequest, DataResponse
 from node.exchange.error_codes import FAILURES
 from node.exchange.errors import ExchangeRefused, SignInRefused
-from node.http.authorization import Portal, ServiceDep
-from node.http.pagination import snapshot_of
+from node.http.authorization import DepartmentDep, Portal
+from node.http.pagination import open_snapshot
 from node.http.problems import Problem
-from node.http.routes.proofs import newest_certified
+from node.http.routes.proofs import wait_until_certified
 from node.http.routing import StrictRoute
 from node.http.schemas.my_data import (
     ENTRIES_MAX,
+    AccessLogEntry,
     AccessLogRequest,
+    AccessLogView,
     IndexView,
-    ListedUseView,
-    ListView,
     MissingView,
-    OfficeView,
-    PersonsListView,
-    PersonsUsesView,
     PersonView,
+    ProvenListView,
+    ProviderView,
     ReceiptView,
+    SubjectListView,
 )
 from node.peers.rpc import RpcError
 from node.privacy.access_log import (
-    SHOWN,
-    SHOWN_BYTES_MAX,
-    TOLD,
-    TOLD_ANSWER,
-    TOLD_MAX,
-    UseDetails,
-    UseDetailsRequest,
+    ACCESS_LOG,
+    ACCESS_LOG_BYTES_MAX,
+    DETAILS_EXCHANGES_MAX,
+    DETAILS_METHOD,
+    DETAILS_RESPONSE,
+    AccessDetails,
+    AccessDetailsRequest,
 )
-from node.privacy.id_token import VerifiedSubject, signed_in
-from node.privacy.inquiries import ask_nodes
-from node.privacy.portal_grants import newest_access
+from node.privacy.id_token import VerifiedSubject, verify_id_token
+from node.privacy.inquiries import call_department
+from node.privacy.portal_grants import latest_portal_grant
 from node.runtime.prover import CertifiedSnapshot, NotCertified, prover_of
 from node.storage.leveldb import StateView
 from node.tasks.department import Department
 
-router = APIRouter(prefix="/people", tags=["people"], route_class=StrictRoute)
+router = APIRouter(prefix="/my-data", tags=["people"], route_class=StrictRoute)
 
-ASK_S = 10.0
-"""Longest wait for one department."""
+PROVIDER_TIMEOUT_S = 10.0
+"""Timeout for the request to one department."""
 
-ASKED_AT_ONCE = 8
-"""Departments that one person's look asks at the same time."""
+CONCURRENT_PROVIDERS_MAX = 8
+"""Maximum departments queried concurrently for one lookup."""
 
-LATE_MS = 600_000
-"""Time in which a department's nodes have to take over its newest index. Before, they show the one
-before it."""
+INDEX_GRACE_MS = 600_000
+"""Time that a department's nodes have to load its newest index.
 
-ANSWER_BYTES_MAX = SHOWN_BYTES_MAX * 3 // 2
-"""Limit of one department's answer. Its rows have the list in Base64, which takes a third more."""
+Until then they serve the previous one.
+"""
 
-READ_MAX = 5_000
-"""Limit of the uses that one answer looks up, before folded ones are joined."""
+RESPONSE_BYTES_MAX = ACCESS_LOG_BYTES_MAX * 3 // 2
+"""Maximum size of one department's response. It is Base64-encoded, which adds a third."""
+
+ACCESSES_READ_MAX = 5_000
+"""Maximum accesses read for one response, before folded ones are merged."""
 
 
-@router.post("/uses")
-async def uses(service: ServiceDep, token: Portal, wanted: AccessLogRequest) -> PersonsUsesView:
-    """Get all uses of a person's data, with proofs that none is missing. She has to sign in first.
+@router.post("/access-log")
+async def get_access_log(
+    department: DepartmentDep, token: Portal, payload: AccessLogRequest
+) -> AccessLogView:
+    """Get the signed-in person's access log, with proofs that it is complete.
 
-    Each department checks her sign-in itself, and writes a receipt of this look. The list ends with
-    each department's newest index, of the last night. Uses under a deferred grant are not in it.
+    Each department verifies the ID token itself, and writes a receipt for this lookup. The log
+    extends to each department's newest usage index, which is built nightly. Accesses under a
+    deferred grant are not included.
     """
-    person = person_of(service, wanted.sign_in)
-    _count(service, person)
-    providers = await run_sync(_providers, service)
-    turns = asyncio.Semaphore(ASKED_AT_ONCE)
+    person = authenticate_person(department, payload.sign_in)
+    _check_rate_limit(department, person)
+    providers = await run_sync(_list_providers, department)
+    semaphore = asyncio.Semaphore(CONCURRENT_PROVIDERS_MAX)
 
-    async def ask(provider: str) -> _Office:
-        async with turns:
-            return await _ask(service, token, wanted.sign_in, person, provider)
+    async def query(provider: str) -> _ProviderResult:
+        async with semaphore:
+            return await _query_provider(department, token, payload.sign_in, person, provider)
 
-    offices = await asyncio.gather(*map(ask, providers))
-    found = await run_sync(_entries, service, offices, wanted)
-    await _tell(service, wanted.sign_in, found.named)
-    proof = await _proof(service, offices)
-    return PersonsUsesView(
+    results = await asyncio.gather(*map(query, providers))
+    log = await run_sync(_build_entries, department, results, payload)
+    await _add_consumer_details(department, payload.sign_in, log.named)
+    proof = await _prove_indexes(department, results)
+    return AccessLogView(
         person=PersonView(
-            identifiers=list(person.identifiers), represented_until_ms=person.until_ms
+            identifiers=list(person.identifiers), represented_until_ms=person.represents_until_ms
         ),
-        offices=[each.view(service) for each in offices],
-        uses=found.entries,
-        more=found.more,
+        providers=[each.to_view(department) for each in results],
+        entries=log.entries,
+        has_more=log.has_more,
         proof=proof,
     )
 
 
-def person_of(service: Department, sign_in: str) -> VerifiedSubject:
-    """Return the person of an ID token for this department's portal. Raises Problem."""
-    now_ms, own = service.node.clock.now_ms(), service.author.department
+def authenticate_person(department: Department, sign_in: str) -> VerifiedSubject:
+    """Verify an ID token for this department's portal. Raises Problem if it is not accepted."""
+    now_ms, portal = department.node.clock.now_ms(), department.signer.department
     try:
-        return signed_in(service.node.view(), sign_in, portal=own, now_ms=now_ms)
+        return verify_id_token(department.node.view(), sign_in, portal=portal, now_ms=now_ms)
     except SignInRefused as error:
         raise Problem("sign-in-refused", error.detail, code=error.code) from None
 
 
-def _count(service: Department, person: VerifiedSubject) -> None:
-    """Count a person's look. Raises Problem if she has looked too often."""
-    wait_ms = service.access_log.looks.take(person.by, service.node.clock.now_ms())
+def _check_rate_limit(department: Department, person: VerifiedSubject) -> None:
+    """Count a lookup against the person's rate limit. Raises Problem if the limit is exceeded."""
+    wait_ms = department.access_log.portal_rate_limiter.acquire(
+        person.principal, department.node.clock.now_ms()
+    )
     if wait_ms:
-        detail = f"this person may look again in {1 + wait_ms // 60_000} min"
-        raise Problem("looked-too-often", detail, retry_after_ms=wait_ms)
+        detail = f"this person may try again in {1 + wait_ms // 60_000} min"
+        raise Problem("lookup-rate-limited", detail, retry_after_ms=wait_ms)
 
 
-def _providers(service: Department) -> list[str]:
-    """Return all departments that have, or had, data about people. Blocks."""
+def _list_providers(department: Department) -> list[str]:
+    """Return all departments that publish, or once published, personal data. Blocks."""
     prefix = store_keys.state_key(b"dataset/")
-    with snapshot_of(service) as view:
-        every = map(
+    with open_snapshot(department) as view:
+        datasets = map(
             parse_dataset, (value for _, value in view.reader.scan(prefix, prefix[:-1] + b"0"))
         )
-        names = {each.publisher for each in every if each.subject_field is not None}
+        names = {each.publisher for each in datasets if each.subject_field is not None}
     return sorted(names)
 
 
 @dataclass(slots=True)
-class _Office:
-    """The answer of one department. shown: None if it has no index, or did not answer. missing:
-    also if its index is old."""
+class _ProviderResult:
+    """The result of querying one department.
 
-    department: str
-    shown: ShownUses | None = None
+    Attributes:
+        response: None if the department has no usage index, or did not respond.
+        missing: Why entries are missing. Also set if the index is out of date.
+    """
+
+    provider: str
+    response: ShownUses | None = None
     missing: MissingView | None = None
 
-    def view(self, service: Department) -> OfficeView:
-        state, shown = service.node.view(), self.shown
-        known = None if shown is None else index_of(state, self.department, shown.until_ms)
+    def to_view(self, department: Department) -> ProviderView:
+        state, response = department.node.view(), self.response
+        index_state = (
+            None if response is None else get_index(state, self.provider, response.until_ms)
+        )
         index = None
-        if shown is not None and known is not None:
+        if response is not None and index_state is not None:
             index = IndexView(
-                until_ms=shown.until_ms,
-                unopened=known.index.unopened,
-                confirmed_by=list(known.confirmed),
-                disputed_by=list(known.differing),
-                covered=ListView(**_path(shown.covered.uses, shown.covered.proof)),
+                until_ms=response.until_ms,
+                unopened=index_state.index.unopened,
+                confirmed_by=list(index_state.confirmed),
+                disputed_by=list(index_state.differing),
+                covered=ProvenListView(
+                    **_encode_list_proof(response.covered.uses, response.covered.proof)
+                ),
                 people=[
-                    PersonsListView(
+                    SubjectListView(
                         identifier=identifier,
                         grant_id=each.proven.grant_id.hex(),
                         epoch=each.proven.epoch,
                         tag_proof=_base64(each.proven.tag_proof),
-                        **_path(each.proven.shown.uses, each.proven.shown.proof),
+                        **_encode_list_proof(each.proven.shown.uses, each.proven.shown.proof),
                     )
-                    for identifier, under in zip(shown.identifiers, shown.uses, strict=True)
-                    for each in under
+                    for identifier, per_grant in zip(
+                        response.identifiers, response.uses, strict=True
+                    )
+                    for each in per_grant
                 ],
             )
-        return OfficeView(
-            department=self.department,
-            title=_title(state, self.department),
+        return ProviderView(
+            department=self.provider,
+            title=_title(state, self.provider),
             index=index,
             missing=self.missing,
         )
 
 
-def _path(items: Sequence[bytes], proof: StateProof) -> dict[str, Any]:
+def _encode_list_proof(items: Sequence[bytes], proof: StateProof) -> dict[str, Any]:
     other = proof.other
     return {
         "items": _base64(b"".join(items)),
         "siblings": _base64(b"".join(proof.siblings)),
-        "other": other and {"place": _base64(other.place), "value_hash": _base64(other.value_hash)},
+        "other": other
+        and {"key_hash": _base64(other.key_hash), "value_hash": _base64(other.value_hash)},
     }
 
 
@@ -195,30 +213,38 @@ def _base64(data: bytes) -> str:
     return base64.b64encode(data).decode()
 
 
-def _title(view: StateView, department: str) -> str:
-    known = member(view, department)
-    return department if known is None else known.title or department
+def _title(view: StateView, name: str) -> str:
+    state = get_member(view, name)
+    return name if state is None else state.title or name
 
 
-async def _ask(
-    service: Department, token: Token, sign_in: str, person: VerifiedSubject, provider: str
-) -> _Office:
-    """Ask one department, by an exchange under the portal's grant."""
-    view, own = service.node.view(), service.author.department
-    newest = newest_index(view, provider)
-    # An index has to have all uses before this moment by now.
-    due_ms = service.indexing.settled_ms() - 2 * setting(view, "index-every-ms") - LATE_MS
+async def _query_provider(
+    department: Department, token: Token, sign_in: str, person: VerifiedSubject, provider: str
+) -> _ProviderResult:
+    """Query one department, through an exchange under the portal's grant."""
+    view, portal = department.node.view(), department.signer.department
+    newest = get_latest_index(view, provider)
+    # By now, an index must cover all accesses before this time.
+    due_ms = (
+        department.usage_indexer.settled_ms()
+        - 2 * get_setting(view, "index-interval-ms")
+        - INDEX_GRACE_MS
+    )
     if newest is None:
-        if due_ms > 0 and await run_sync(service.indexing.has_uses, provider, due_ms):
-            return _Office(provider, missing=_late(f"{provider} has published no index of uses"))
-        return _Office(provider)
-    access = newest_access(service.node, own, provider)
-    known = member(view, provider)
-    if known is not None and known.status == "retired":
-        return _missing(provider, "department-retired", f"{provider} has left the consortium")
+        if due_ms > 0 and await run_sync(department.usage_indexer.has_uses, provider, due_ms):
+            return _ProviderResult(
+                provider, missing=_index_late(f"{provider} has not published a usage index")
+            )
+        return _ProviderResult(provider)
+    access = latest_portal_grant(department.node, portal, provider)
+    membership = get_member(view, provider)
+    if membership is not None and membership.status == "retired":
+        return _failed_result(provider, "department-retired", f"{provider} has left the consortium")
     if access is None:
-        return _missing(provider, "grant-not-active", f"{provider} has not opened it to {own} yet")
-    wanted = DataRequest(
+        return _failed_result(
+            provider, "grant-not-active", f"{provider} has not granted access to {portal} yet"
+        )
+    request = DataRequest(
         grant_id=access.grant_id,
         purpose=access.request.purpose,
         case="",
@@ -228,169 +254,186 @@ async def _ask(
         sign_in=sign_in,
     )
     try:
-        refusal = standing(view, access, time_ms=service.node.ledger_clock.now_ms())
+        refusal = check_grant_valid(view, access, time_ms=department.node.ledger_clock.now_ms())
         if refusal is not None:
             raise ExchangeRefused(refusal.code, refusal.detail)
-        async with asyncio.timeout(ASK_S):
-            received = await service.consumer.exchange(wanted, timeout_s=ASK_S)
+        async with asyncio.timeout(PROVIDER_TIMEOUT_S):
+            received = await department.consumer.exchange(request, timeout_s=PROVIDER_TIMEOUT_S)
         try:
-            text = await run_sync(_text, received)
+            text = await run_sync(_join_response, received)
         finally:
             received.close()
-        shown = await run_sync(_checked, service, provider, person, text)
+        response = await run_sync(_verify_response, department, provider, person, text)
     except ExchangeRefused as error:
-        return _missing(provider, error.code, error.detail)
+        return _failed_result(provider, error.code, error.detail)
     except TimeoutError:
-        return _missing(provider, "provider-unavailable", f"{provider} does not answer in time")
+        return _failed_result(
+            provider, "provider-unavailable", f"{provider} did not respond in time"
+        )
     except (ArithmeticError, LedgerError, LookupError, ValueError) as error:
-        return _missing(provider, "malformed-answer", str(error))
+        return _failed_result(provider, "malformed-response", str(error))
     if newest.index.until_ms < due_ms:
-        since = moment(newest.index.until_ms)
-        late = _late(f"{provider} has published no index of uses since {since}")
-        return _Office(provider, shown, late)
-    return _Office(provider, shown)
+        since = format_time(newest.index.until_ms)
+        late = _index_late(f"{provider} has not published a usage index since {since}")
+        return _ProviderResult(provider, response, late)
+    return _ProviderResult(provider, response)
 
 
-def _missing(provider: str, code: str, detail: str) -> _Office:
-    explained = FAILURES.get(code) or REFUSALS.get(code)
-    remedy = "Try again later." if explained is None else explained.remedy
-    return _Office(provider, missing=MissingView(code=code, detail=detail, remedy=remedy))
+def _failed_result(provider: str, code: str, detail: str) -> _ProviderResult:
+    explanation = FAILURES.get(code) or REFUSALS.get(code)
+    remedy = "Try again later." if explanation is None else explanation.remedy
+    return _ProviderResult(provider, missing=MissingView(code=code, detail=detail, remedy=remedy))
 
 
-def _late(detail: str) -> MissingView:
-    remedy = "Ask the provider's operator: the node's log says what its index waits for."
+def _index_late(detail: str) -> MissingView:
+    remedy = "Ask the provider's operator. The node's log shows what is delaying its index."
     return MissingView(code="index-late", detail=detail, remedy=remedy)
 
 
-def _text(received: DataResponse) -> str:
-    """Join the parts of a department's answer. Blocks. Raises ValueError if it is too long."""
+def _join_response(received: DataResponse) -> str:
+    """Join the chunks of a department's response. Blocks. Raises ValueError if it is too large."""
     size_bytes = received.result.size_bytes
-    if size_bytes > ANSWER_BYTES_MAX:
-        raise ValueError(f"it has {size_bytes} bytes, at most {ANSWER_BYTES_MAX} allowed")
+    if size_bytes > RESPONSE_BYTES_MAX:
+        raise ValueError(f"the response has {size_bytes} bytes; the limit is {RESPONSE_BYTES_MAX}")
     parts = []
-    for answer in map(received.answer, range(received.chunks)):
-        place = answer.fields.index("part")
-        parts.append("".join(str(row[place]) for row in answer.rows))
+    for chunk in map(received.read_chunk, range(received.chunks)):
+        column = chunk.fields.index("part")
+        parts.append("".join(str(row[column]) for row in chunk.rows))
     return "".join(parts)
 
 
-def _checked(service: Department, provider: str, person: VerifiedSubject, text: str) -> ShownUses:
-    """Return a department's answer, if it is complete by the ledger. Raises LedgerError."""
-    shown = SHOWN.decode(base64.b64decode(text))
-    view = service.node.view()
-    newest = newest_index(view, provider)
+def _verify_response(
+    department: Department, provider: str, person: VerifiedSubject, text: str
+) -> ShownUses:
+    """Decode a department's response, and verify against the ledger that it is complete.
+
+    Raises:
+        LedgerError, ValueError: The response is malformed, stale or incomplete.
+    """
+    response = ACCESS_LOG.decode(base64.b64decode(text))
+    view = department.node.view()
+    newest = get_latest_index(view, provider)
     if newest is not None:
-        late_ms = newest.index.until_ms - shown.until_ms
-        if late_ms > setting(view, "index-every-ms") + LATE_MS:
-            raise ValueError(f"it shows an index that is {late_ms // 1_000} s old")
-    lost = shown.check(person.identifiers, index_of(view, provider, shown.until_ms))
-    for item in shown.covered.uses:
-        known = grant(view, item[:32])
-        if known is None or known.request.provider != provider:
-            raise ValueError(f"grant {item[:32].hex()} is none on data of {provider}")
-        if tags_key(view, item[:32], read_number(item[32:40])) != item[40:]:
-            raise ValueError(f"grant {item[:32].hex()} has another key for its tags")
+        late_ms = newest.index.until_ms - response.until_ms
+        if late_ms > get_setting(view, "index-interval-ms") + INDEX_GRACE_MS:
+            raise ValueError(f"the response uses an index that is {late_ms // 1_000} s out of date")
+    lost = response.check(person.identifiers, get_index(view, provider, response.until_ms))
+    for item in response.covered.uses:
+        grant_state = get_grant(view, item[:32])
+        if grant_state is None or grant_state.request.provider != provider:
+            raise ValueError(f"grant {item[:32].hex()} is not for data of {provider}")
+        if get_subject_tag_key(view, item[:32], read_number(item[32:40])) != item[40:]:
+            raise ValueError(f"grant {item[:32].hex()} has a different tag key")
     for grant_id, epoch in lost:
-        if tags_key(view, grant_id, epoch + 1) is None:
-            raise ValueError(f"nothing is shown under grant {grant_id.hex()}")
-    return shown
+        if get_subject_tag_key(view, grant_id, epoch + 1) is None:
+            raise ValueError(f"the response omits grant {grant_id.hex()}")
+    return response
 
 
-# The entries of the list, from this node's own ledger.
+# Building the log entries from this node's own ledger.
 
 
 @dataclass(slots=True)
-class _Found:
-    """named: the entries of exchanges whose query named the person."""
+class _Entries:
+    """The entries of an access log. `named` are those whose query identified the person."""
 
-    entries: list[ListedUseView] = field(default_factory=list)
-    named: list[ListedUseView] = field(default_factory=list)
-    more: bool = False
+    entries: list[AccessLogEntry] = field(default_factory=list)
+    named: list[AccessLogEntry] = field(default_factory=list)
+    has_more: bool = False
 
 
-def _entries(service: Department, offices: Sequence[_Office], wanted: AccessLogRequest) -> _Found:
-    """Make the entries of a time, the newest first. Blocks."""
-    found = _Found()
-    days: dict[tuple[object, ...], ListedUseView] = {}
-    with snapshot_of(service) as view:
+def _build_entries(
+    department: Department, results: Sequence[_ProviderResult], request: AccessLogRequest
+) -> _Entries:
+    """Build the entries for the requested period, newest first. Blocks."""
+    log = _Entries()
+    days: dict[tuple[object, ...], AccessLogEntry] = {}
+    with open_snapshot(department) as view:
         lists = [
-            _under(view, each, wanted.until_ms)
-            for office in offices
-            if office.shown is not None
-            for shown in office.shown.uses
-            for each in shown
+            _iter_accesses(view, each, request.until_ms)
+            for result in results
+            if result.response is not None
+            for per_grant in result.response.uses
+            for each in per_grant
         ]
         newest = heapq.merge(*lists, key=lambda each: -each[1].time_ms)
-        for number, (known, use, record_id, fields, named) in enumerate(newest):
-            if use.time_ms < wanted.since_ms:
+        for number, (grant_state, access, record_id, fields, named) in enumerate(newest):
+            if access.time_ms < request.since_ms:
                 break
-            if number >= READ_MAX or len(found.entries) >= ENTRIES_MAX:
-                found.more = True
+            if number >= ACCESSES_READ_MAX or len(log.entries) >= ENTRIES_MAX:
+                log.has_more = True
                 break
-            entry = _entry(view, known, use, record_id, fields)
-            if known.request.disclosure == "folded":
-                day = (use.time_ms // DAY_MS, known.consumer, entry.provider, entry.purpose)
+            entry = _build_entry(view, grant_state, access, record_id, fields)
+            if grant_state.request.disclosure == "folded":
+                day = (
+                    access.time_ms // DAY_MS,
+                    grant_state.consumer,
+                    entry.provider,
+                    entry.purpose,
+                )
                 if day in days:
                     days[day].count += 1
                     days[day].receipts += entry.receipts
                     continue
                 days[day] = entry
-            found.entries.append(entry)
+            log.entries.append(entry)
             if named:
-                found.named.append(entry)
-    return found
+                log.named.append(entry)
+    return log
 
 
-_Read = tuple[Grant, LedgerUse, bytes, Sequence[str], bool]
+_Access = tuple[Grant, LedgerUse, bytes, Sequence[str], bool]
 
 
-def _under(view: StateView, shown: UnderGrant, until_ms: int | None) -> Iterator[_Read]:
-    """Yield the uses under one grant before a moment, the newest first."""
-    known = grant(view, shown.proven.grant_id)
-    assert known is not None, "it was checked"
-    uses = shown.proven.shown.uses
+def _iter_accesses(
+    view: StateView, grant_log: UnderGrant, until_ms: int | None
+) -> Iterator[_Access]:
+    """Yield the accesses under one grant before `until_ms`, newest first."""
+    grant_state = get_grant(view, grant_log.proven.grant_id)
+    assert grant_state is not None, "the response was verified"
+    items = grant_log.proven.shown.uses
 
     def time_ms(item: bytes) -> int:
         try:
-            return use_at(view.reader.get, known.grant_id, item).time_ms
+            return use_at(view.reader.get, grant_state.grant_id, item).time_ms
         except LedgerError:
             return 0
 
-    end = len(uses) if until_ms is None else bisect_left(uses, until_ms, key=time_ms)
-    of_each = (each[:end] for each in (uses, shown.fields, shown.named))
-    for item, fields, named in zip(*map(reversed, of_each), strict=True):
+    end = len(items) if until_ms is None else bisect_left(items, until_ms, key=time_ms)
+    columns = (each[:end] for each in (items, grant_log.fields, grant_log.named))
+    for item, fields, named in zip(*map(reversed, columns), strict=True):
         try:
-            found = use_at(view.reader.get, known.grant_id, item)
+            access = use_at(view.reader.get, grant_state.grant_id, item)
         except LedgerError:
-            continue  # the provider has invented it; the person's browser misses it in the list
-        yield known, found, item[:32], fields, named
+            continue  # invented by the provider; the person's browser will detect the omission
+        yield grant_state, access, item[:32], fields, named
 
 
-def _entry(
-    view: StateView, known: Grant, use: LedgerUse, record_id: bytes, fields: Sequence[str]
-) -> ListedUseView:
-    asked, line, receipt = known.request, use.line, use.receipt
-    offered = dataset(view, asked.provider, asked.dataset)
-    is_look = asked.dataset == PEOPLES_USES
-    return ListedUseView(
-        time_ms=use.time_ms,
+def _build_entry(
+    view: StateView, grant_state: Grant, access: LedgerUse, record_id: bytes, fields: Sequence[str]
+) -> AccessLogEntry:
+    request, line, receipt = grant_state.request, access.line, access.receipt
+    offered = get_dataset(view, request.provider, request.dataset)
+    is_lookup = request.dataset == ACCESS_LOG_DATASET
+    return AccessLogEntry(
+        time_ms=access.time_ms,
         count=1,
-        kind="look" if is_look else "use",
-        consumer=known.consumer,
-        consumer_title=_title(view, known.consumer),
-        provider=asked.provider,
-        provider_title=_title(view, asked.provider),
-        dataset=asked.dataset,
-        dataset_title=asked.dataset if offered is None else offered.title,
+        kind="lookup" if is_lookup else "exchange",
+        consumer=grant_state.consumer,
+        consumer_title=_title(view, grant_state.consumer),
+        provider=request.provider,
+        provider_title=_title(view, request.provider),
+        dataset=request.dataset,
+        dataset_title=request.dataset if offered is None else offered.title,
         fields=list(fields) or None,
         purpose=line.purpose,
-        description=asked.description,
+        description=request.description,
         legal_basis=line.legal_basis,
-        legal_reference=asked.legal_reference,
+        legal_reference=request.legal_reference,
         by=None,
         case=None,
         outcome=None,
-        grant_id=known.grant_id.hex(),
+        grant_id=grant_state.grant_id.hex(),
         receipts=[
             ReceiptView(
                 record_id=record_id.hex(),
@@ -400,55 +443,67 @@ def _entry(
     )
 
 
-async def _tell(service: Department, sign_in: str, entries: Sequence[ListedUseView]) -> None:
-    """Add what the consumers know of single uses: case, who acted, and the outcome.
+async def _add_consumer_details(
+    department: Department, sign_in: str, entries: Sequence[AccessLogEntry]
+) -> None:
+    """Add the details that only the consumers know: case, actor type and outcome.
 
-    entries: of exchanges whose query named the person. The question names her, too. So about any
-    other exchange it would tell the consumer whose row it got without a name.
+    Args:
+        entries: Only exchanges whose query identified the person. This request also identifies the
+            person, so for any other exchange it would reveal to the consumer whose row it received
+            anonymously.
     """
-    by_consumer: dict[str, dict[bytes, ListedUseView]] = {}
+    by_consumer: dict[str, dict[bytes, AccessLogEntry]] = {}
     for each in entries:
         exchange_id = each.receipts[0].exchange_id
-        if each.kind == "use" and each.count == 1 and exchange_id is not None:
-            wanted = by_consumer.setdefault(each.consumer, {})
-            if len(wanted) < TOLD_MAX:
-                wanted[bytes.fromhex(exchange_id)] = each
-    told = await asyncio.gather(
-        *(_told(service, sign_in, name, list(wanted)) for name, wanted in by_consumer.items())
+        if each.kind == "exchange" and each.count == 1 and exchange_id is not None:
+            by_exchange = by_consumer.setdefault(each.consumer, {})
+            if len(by_exchange) < DETAILS_EXCHANGES_MAX:
+                by_exchange[bytes.fromhex(exchange_id)] = each
+    responses = await asyncio.gather(
+        *(
+            _fetch_consumer_details(department, sign_in, name, list(by_exchange))
+            for name, by_exchange in by_consumer.items()
+        )
     )
-    for found, asked in zip(told, by_consumer.values(), strict=True):
-        for known_id, said in found.items():
-            entry = asked[known_id]
-            entry.case, entry.by = said.case, "official" if said.by_official else "program"
-            entry.outcome = "failed" if said.failed else "received"
+    for details_by_id, requested in zip(responses, by_consumer.values(), strict=True):
+        for detail_id, details in details_by_id.items():
+            entry = requested[detail_id]
+            entry.case, entry.by = (
+                details.case,
+                "official" if details.by_official else "application",
+            )
+            entry.outcome = "failed" if details.failed else "received"
 
 
-async def _told(
-    service: Department, sign_in: str, consumer: str, wanted: Sequence[bytes]
-) -> dict[bytes, UseDetails]:
-    """Ask a consumer about exchanges. Returns those that one of its nodes knows."""
-    body = encode(UseDetailsRequest(service.author.department, sign_in, tuple(wanted)))
-    found: dict[bytes, UseDetails] = {}
-    with suppress(RpcError):  # then the entries lack what only the consumer knows
-        for answer in await ask_nodes(service.node, consumer, TOLD, body):
+async def _fetch_consumer_details(
+    department: Department, sign_in: str, consumer: str, exchange_ids: Sequence[bytes]
+) -> dict[bytes, AccessDetails]:
+    """Request details of exchanges from a consumer. Returns those that any of its nodes knows."""
+    body = encode(AccessDetailsRequest(department.signer.department, sign_in, tuple(exchange_ids)))
+    details: dict[bytes, AccessDetails] = {}
+    with suppress(RpcError):  # the entries then lack the consumer's details
+        for response in await call_department(department.node, consumer, DETAILS_METHOD, body):
             with suppress(LedgerError):
-                known = zip(wanted, TOLD_ANSWER.decode(answer), strict=False)
-                found |= {exchange_id: each for exchange_id, each in known if each is not None}
-    return found
+                pairs = zip(exchange_ids, DETAILS_RESPONSE.decode(response), strict=False)
+                details |= {exchange_id: each for exchange_id, each in pairs if each is not None}
+    return details
 
 
-async def _proof(service: Department, offices: Sequence[_Office]) -> str | None:
-    """Prove the roots of the indexes. Returns None if that is not possible in time."""
-    until_ms = {each.department: each.shown.until_ms for each in offices if each.shown is not None}
-    certified = CertifiedSnapshot(service.node)
+async def _prove_indexes(department: Department, results: Sequence[_ProviderResult]) -> str | None:
+    """Build a proof of the index roots. Returns None if that is not possible in time."""
+    until_ms = {
+        each.provider: each.response.until_ms for each in results if each.response is not None
+    }
+    certified = CertifiedSnapshot(department.node)
 
-    def make() -> str:
+    def prove() -> str:
         with certified as reader:
-            prover = prover_of(service.node, reader, certified.certificate)
+            prover = prover_of(department.node, reader, certified.certificate)
             return prover.indexes(until_ms).decode()
 
     try:
-        await newest_certified(service.node)
-        return await run_sync(make, limiter=service.access_log.proofs)
+        await wait_until_certified(department.node)
+        return await run_sync(prove, limiter=department.access_log.proofs)
     except (NotCertified, Problem, Unprovable):
         return None

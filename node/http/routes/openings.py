@@ -1,4 +1,4 @@
-"""The route by which a provider opens its receipts' commitments to an auditor."""
+"""The route through which a provider gives an auditor the openings of its receipts' commitments."""
 
 import time
 from collections.abc import AsyncIterator, Iterator
@@ -8,75 +8,82 @@ from fastapi import APIRouter, Query
 from starlette.concurrency import iterate_in_threadpool
 from starlette.responses import StreamingResponse
 
-from contracts.grants import grant
+from contracts.grants import get_grant
 from node.credentials.tokens import Token
-from node.exchange.openings import openings
-from node.http.authorization import Auditor, ServiceDep, whole_id
-from node.http.media import UNBUFFERED, answering
-from node.http.pagination import snapshot_of
+from node.exchange.openings import export_openings
+from node.http.authorization import Auditor, DepartmentDep, resolve_id
+from node.http.media import UNBUFFERED, produces
+from node.http.pagination import open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ShortId
-from node.http.submit import ReasonQuery, record_look
+from node.http.submit import ReasonQuery, log_data_access
 from node.tasks.department import Department
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
 NDJSON = "application/x-ndjson"
-PART_BYTES = 64 * 1024
-PART_S = 0.02
-"""Lines are sent together once they have this many bytes, or after this many seconds."""
+FLUSH_BYTES = 64 * 1024
+FLUSH_INTERVAL_S = 0.02
+"""Buffered lines are flushed at this many bytes, or after this many seconds."""
 
 
-@router.get("/openings", **answering(NDJSON))
-async def shown_openings(
-    service: ServiceDep,
+@router.get("/openings", **produces(NDJSON))
+async def stream_openings(
+    department: DepartmentDep,
     token: Auditor,
-    grant_id: Annotated[ShortId | None, Query(description="one grant's only")] = None,
+    grant_id: Annotated[
+        ShortId | None, Query(description="only receipts under this get_grant")
+    ] = None,
     queries: Annotated[
-        bool, Query(description="also what was asked, with people's identifiers")
+        bool, Query(description="include the queries, which contain personal identifiers")
     ] = False,
     reason: ReasonQuery = "",
 ) -> StreamingResponse:
-    """Stream the openings of this provider's receipts, for an auditor: a line of JSON for each
-    exchange.
+    """Stream the openings of this provider's receipts to an auditor, as one JSON line per exchange.
 
-    A line holds the tags of the exchange's data subjects. `concordat audit subjects` reads them.
-    The look leaves a certified record on the ledger first.
+    Each line has the tags of the exchange's data subjects, which `concordat audit subjects` reads.
+    The access is first logged in a certified audit record.
     """
-    wanted = None
+    grant_filter = None
     if grant_id is not None:
-        wanted = bytes.fromhex(whole_id(service, grant_id, what="grant"))
-    if wanted is not None and grant(service.node.view(), wanted) is None:
+        grant_filter = bytes.fromhex(resolve_id(department, grant_id, what="grant"))
+    if grant_filter is not None and get_grant(department.node.view(), grant_filter) is None:
         raise Problem("not-found", f"there is no grant {grant_id}")
     act = "queries-shown" if queries else "openings-shown"
-    await record_look(service, token, reason, act=act, about=wanted)
-    lines = _lines(service, wanted, queries=queries)
+    await log_data_access(department, token, reason, act=act, about=grant_filter)
+    chunks = _iter_chunks(department, grant_filter, queries=queries)
     return StreamingResponse(
-        _while_it_counts(service, token, lines), media_type=NDJSON, headers=UNBUFFERED
+        _stream_while_authorized(department, token, chunks), media_type=NDJSON, headers=UNBUFFERED
     )
 
 
-async def _while_it_counts(
-    service: Department, token: Token, parts: Iterator[bytes]
+async def _stream_while_authorized(
+    department: Department, token: Token, chunks: Iterator[bytes]
 ) -> AsyncIterator[bytes]:
-    """Yield the parts of an answer. Raises Problem if the token ends before, so that nobody takes
-    the answer for complete."""
-    async for part in iterate_in_threadpool(parts):
-        if not service.tokens.still_count(token, service.node.clock.now_ms()):
-            raise Problem("unknown-token", f"{token.name} has ended during the stream")
-        yield part
+    """Yield the chunks while the token is valid.
+
+    Raises:
+        Problem: The token became invalid. Aborting ensures that the client cannot mistake the
+            response for a complete one.
+    """
+    async for chunk in iterate_in_threadpool(chunks):
+        if not department.tokens.still_count(token, department.node.clock.now_ms()):
+            raise Problem("unknown-token", f"token {token.name} became invalid during the stream")
+        yield chunk
 
 
-def _lines(service: Department, grant_id: bytes | None, *, queries: bool) -> Iterator[bytes]:
-    """Yield parts of the answer, also empty ones, so that other requests get the thread."""
-    with snapshot_of(service) as view:
-        part = bytearray()
-        began_s = time.monotonic()
-        for opening in openings(service.vault, view, grant_id=grant_id, queries=queries):
-            part += b"" if opening is None else opening.to_line()
-            if len(part) >= PART_BYTES or time.monotonic() - began_s > PART_S:
-                yield bytes(part)
-                part.clear()
-                began_s = time.monotonic()
-        yield bytes(part)
+def _iter_chunks(
+    department: Department, grant_id: bytes | None, *, queries: bool
+) -> Iterator[bytes]:
+    """Yield response chunks, including empty ones, so that other requests can use the thread."""
+    with open_snapshot(department) as view:
+        chunk = bytearray()
+        started_s = time.monotonic()
+        for opening in export_openings(department.vault, view, grant_id=grant_id, queries=queries):
+            chunk += b"" if opening is None else opening.to_line()
+            if len(chunk) >= FLUSH_BYTES or time.monotonic() - started_s > FLUSH_INTERVAL_S:
+                yield bytes(chunk)
+                chunk.clear()
+                started_s = time.monotonic()
+        yield bytes(chunk)

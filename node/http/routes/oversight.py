@@ -1,4 +1,4 @@
-"""Routes of oversight: alerts, questions to the departments that can explain them, and answers."""
+"""Oversight routes: alerts, and inquiries to the departments that can explain them."""
 
 from dataclasses import replace
 from itertools import islice
@@ -9,14 +9,14 @@ from pydantic import BaseModel, Field
 
 from audit.reports.anomalies import Alert, NewField, Topic, alerts, closed_hours, new_fields
 from audit.reports.usage_stats import GrantNames
-from contracts.calendars import DAY_MS, working_days
-from contracts.inquiries import GivenAnswer, QuestionAnswer, QuestionAsk, QuestionState, question
-from contracts.state import held_list, questions_list
+from contracts.calendars import DAY_MS, get_working_days
+from contracts.inquiries import InquiryOpen, InquiryReply, InquiryState, ReplyState, get_inquiry
+from contracts.state import consumer_grants_list, inquiries_list
 from ledger import store_keys
-from ledger.store_keys import place_of
+from ledger.store_keys import hash_key
 from node.errors import StatsNotReady
-from node.http.authorization import Auditor, Reader, ServiceDep, Steward, whole_id
-from node.http.pagination import Consistent, CursorQuery, LimitQuery, page, snapshot_of
+from node.http.authorization import Auditor, DepartmentDep, Reader, Steward, resolve_id
+from node.http.pagination import Consistent, CursorQuery, LimitQuery, open_snapshot, paginate
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
@@ -30,46 +30,55 @@ from node.http.schemas.sharing import (
     WriteResult,
 )
 from node.http.submit import Options, write
-from node.privacy.inquiries import TOPIC, commitment_in
+from node.privacy.inquiries import TOPIC, extract_commitment
 from node.storage.leveldb import StateView
 from node.tasks.department import Department
 
 router = APIRouter(tags=["audit"], route_class=StrictRoute)
 
-DAYS = 7
-"""Days in which alerts are looked for: an auditor may be away for a few."""
+ALERT_DAYS = 7
+"""How many days back alerts are reported, because an auditor may be away for a few."""
 
 EARLIER_GRANTS_MAX = 10
-"""Newest grants of a consumer on a dataset whose fields are compared with those of another one."""
+"""How many of a consumer's latest grants on a dataset form the baseline for new fields."""
 
-_QUESTIONS = store_keys.LIST_ITEM + place_of(questions_list())
+_INQUIRIES = store_keys.LIST_ITEM + hash_key(inquiries_list())
 
 
 class AlertView(BaseModel):
-    """Something that stood out in the last seven days, by the rules in
-    `audit/reports/anomalies.py`. explains: the department that can explain it. number: how much it
-    is. usual: what it is compared with; for `denials` and `unconfirmed` one in so many of all. of:
-    all requests or answers, of which `number` is a part, else 0. fields: those that were never
-    asked for before.
+    """An anomaly in the last seven days, by the rules in `audit/reports/anomalies.py`.
+
+    Attributes:
+        responsible: The department that can explain it.
+        observed: The measured value.
+        baseline: The value that it is compared with. For `denials` and `unconfirmed`, a ratio of
+            one in this many.
+        total: The number of requests or responses that `observed` is part of, or 0.
+        fields: The fields that were never requested before.
     """
 
     topic: Topic
-    explains: str
+    responsible: str
     grant_id: str
     consumer: str
     provider: str
     dataset: str
     since_ms: int
-    number: int
-    usual: int
-    of: int
+    observed: int
+    baseline: int
+    total: int
     fields: list[str]
 
 
 class InquiryBody(Model):
-    """A question to a department. topic: what stood out, as `GET /v1/alerts` names it, or another
-    word. grant_id: null if it is about all that stood out. since_ms: when it began. reason: the
-    question; every member can read it, so it names no person."""
+    """An inquiry to a department.
+
+    Attributes:
+        topic: The topic of an alert from `GET /v1/alerts`, or any other name.
+        grant_id: Null if the inquiry covers all grants with this anomaly.
+        since_ms: When the anomaly began.
+        reason: The question. Every member can read it, so it must not identify a person.
+    """
 
     department: Name
     topic: Name
@@ -78,8 +87,8 @@ class InquiryBody(Model):
     reason: Reason
 
 
-class AnswerView(BaseModel):
-    """An answer. record_id: of its record. reason: its text."""
+class InquiryReplyView(BaseModel):
+    """The reply to an inquiry. `reason` is its text."""
 
     record_id: str
     reason: str
@@ -87,181 +96,197 @@ class AnswerView(BaseModel):
     time_ms: int
 
 
-class QuestionView(BaseModel):
-    """A question. department: the one that was asked. by, actor, time_ms: who asked, and when.
-    answer: null until there is one."""
+class InquiryView(BaseModel):
+    """An inquiry between departments.
 
-    question_id: str
+    Attributes:
+        department: The department that it is addressed to.
+        opened_by, actor, time_ms: Who opened it, and when.
+        reply: Null until there is one.
+    """
+
+    inquiry_id: str
     department: str
     topic: str
     grant_id: str | None
     since_ms: int
     reason: str
-    by: str
+    opened_by: str
     actor: str
     time_ms: int
-    answer: AnswerView | None
+    reply: InquiryReplyView | None
 
 
-class QuestionPage(BaseModel):
-    """A page. next: the cursor of the next one, null at the end."""
+class InquiryPage(BaseModel):
+    """A page of inquiries. `next` is the cursor of the next page, or null on the last."""
 
-    items: list[QuestionView]
+    items: list[InquiryView]
     next: str | None
 
 
 @router.get("/alerts")
-def list_alerts(service: ServiceDep, _: Auditor) -> list[AlertView]:
-    """List what stood out in the last seven days, the newest first."""
-    with snapshot_of(service) as view:
-        found = find_alerts(service, view)
-    return [_alert_view(each) for each in found]
+def list_alerts(department: DepartmentDep, _: Auditor) -> list[AlertView]:
+    """List the anomalies of the last seven days, newest first."""
+    with open_snapshot(department) as view:
+        anomalies = find_alerts(department, view)
+    return [_alert_view(each) for each in anomalies]
 
 
-@router.get("/questions", dependencies=[Consistent])
-def list_questions(
-    service: ServiceDep,
+@router.get("/inquiries", dependencies=[Consistent])
+def list_inquiries(
+    department: DepartmentDep,
     _: Reader,
-    answered: Annotated[bool | None, Query(description="only those with or without answer")] = None,
+    answered: Annotated[
+        bool | None, Query(description="filter by whether there is a reply")
+    ] = None,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
-) -> QuestionPage:
-    """List the questions between departments in the order of the ledger."""
-    with snapshot_of(service) as view:
+) -> InquiryPage:
+    """List the inquiries between departments, in ledger order."""
+    with open_snapshot(department) as view:
 
-        def parse(_: bytes, question_id: bytes) -> QuestionView | None:
-            known = _known(view, question_id)
-            return _view(known) if answered in (None, known.answer is not None) else None
+        def parse(_: bytes, inquiry_id: bytes) -> InquiryView | None:
+            state = _get_listed_inquiry(view, inquiry_id)
+            return _inquiry_view(state) if answered in (None, state.reply is not None) else None
 
-        items, following = page(service, view, _QUESTIONS, cursor, limit, parse)
-    return QuestionPage(items=items, next=following)
+        items, next_cursor = paginate(department, view, _INQUIRIES, cursor, limit, parse)
+    return InquiryPage(items=items, next=next_cursor)
 
 
-@router.post("/questions", status_code=201)
-async def ask_question(
-    service: ServiceDep, token: Auditor, wanted: InquiryBody, options: Options
+@router.post("/inquiries", status_code=201)
+async def open_inquiry(
+    department: DepartmentDep, token: Auditor, payload: InquiryBody, options: Options
 ) -> WriteResult | DryRunResult:
-    """Ask a department for an explanation. The record id in the answer is the question's id."""
-    grant_id = None if wanted.grant_id is None else bytes.fromhex(wanted.grant_id)
-    if wanted.topic == TOPIC and commitment_in(wanted.reason) is None:
-        detail = f"the topic {TOPIC} is for questions of people, who ask at /my-data; name another"
+    """Ask a department for an explanation. The record ID in the response is the inquiry's ID."""
+    grant_id = None if payload.grant_id is None else bytes.fromhex(payload.grant_id)
+    if payload.topic == TOPIC and extract_commitment(payload.reason) is None:
+        detail = f"the topic {TOPIC} is reserved for inquiries from /my-data; choose another"
         raise Problem("invalid-request", detail)
-    body = QuestionAsk(wanted.department, wanted.topic, grant_id, wanted.since_ms, wanted.reason)
-    return await write(service, token, options, kind="question.ask", body=body)
+    body = InquiryOpen(
+        payload.department, payload.topic, grant_id, payload.since_ms, payload.reason
+    )
+    return await write(department, token, options, kind="inquiry.open", body=body)
 
 
-async def _question_id(service: ServiceDep, question_id: Annotated[ShortId, Path()]) -> str:
-    return whole_id(service, question_id, what="record")
+async def _inquiry_id(department: DepartmentDep, inquiry_id: Annotated[ShortId, Path()]) -> str:
+    return resolve_id(department, inquiry_id, what="record")
 
 
-@router.post("/questions/{question_id}/answer")
-async def answer_question(
-    service: ServiceDep,
+@router.post("/inquiries/{inquiry_id}/reply")
+async def reply_to_inquiry(
+    department: DepartmentDep,
     token: Steward,
-    question_id: Annotated[str, Depends(_question_id)],
-    answer: Decision,
+    inquiry_id: Annotated[str, Depends(_inquiry_id)],
+    reply: Decision,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Answer a question to this department. Answers to persons are sent in the console alone."""
-    known = question(service.node.view(), bytes.fromhex(question_id))
-    is_persons = known is not None and known.asked.topic == TOPIC
-    if is_persons and commitment_in(answer.reason) is None:  # all members would read it, not she
-        detail = f"a person asked this: answer her at /console/questions/{question_id}"
+    """Reply to an inquiry to this department. Citizens' inquiries are answered in the console."""
+    state = get_inquiry(department.node.view(), bytes.fromhex(inquiry_id))
+    is_from_citizen = state is not None and state.body.topic == TOPIC
+    # A plain-text reply would be readable by every member, but not by the citizen.
+    if is_from_citizen and extract_commitment(reply.reason) is None:
+        detail = f"this inquiry is from a citizen; reply at /console/inquiries/{inquiry_id}"
         raise Problem("invalid-request", detail)
-    body = QuestionAnswer(bytes.fromhex(question_id), answer.reason)
-    return await write(service, token, options, kind="question.answer", body=body)
+    body = InquiryReply(bytes.fromhex(inquiry_id), reply.reason)
+    return await write(department, token, options, kind="inquiry.reply", body=body)
 
 
-def find_alerts(service: Department, view: StateView) -> list[Alert]:
-    """Return what stood out in the last days, the newest first. Blocks. Raises StatsNotReady.
+def find_alerts(department: Department, view: StateView) -> list[Alert]:
+    """Return the recent alerts, newest first. Blocks.
 
-    In a large city this takes seconds. Then it is found anew only from time to time.
+    In a large city this takes seconds, so the result is cached and recomputed periodically.
+
+    Raises:
+        StatsNotReady: Usage statistics are disabled or not ready.
     """
-    return service.shared.alerts.get(lambda: _found(service, view))
+    return department.shared.alerts.get(lambda: _compute_alerts(department, view))
 
 
-def _found(service: Department, view: StateView) -> list[Alert]:
-    """Find the alerts.
+def _compute_alerts(department: Department, view: StateView) -> list[Alert]:
+    """Compute the alerts.
 
-    Fields that are new are known of this department's data alone: the ledger does not name them.
+    New fields can only be detected for this department's own data, because the ledger does not
+    record which fields were requested.
     """
-    own = service.author.department
-    if service.tallies is None:
-        raise StatsNotReady("this node does not count who reads data")
-    now_ms = service.node.ledger_clock.now_ms()
-    days = working_days(view)
+    own_name = department.signer.department
+    if department.usage_stats is None:
+        raise StatsNotReady("usage statistics are disabled on this node")
+    now_ms = department.node.ledger_clock.now_ms()
+    days = get_working_days(view)
     today = days.day_of(now_ms)
-    new: dict[str, tuple[NewField, ...]] = {}
-    found: list[Alert] = []
-    for day in range(today, today - DAYS, -1):
-        watched = service.tallies.watched(day, closed=closed_hours(day, days), own=own)
-        for line in (each.line for each in watched if each.line.grant_id not in new):
-            is_own = line.provider == own and line.grant_id
-            since_ms = now_ms - DAYS * DAY_MS
-            new[line.grant_id] = _new_fields(service, view, line, since_ms) if is_own else ()
-        seen = (replace(each, fields=new[each.line.grant_id]) for each in watched)
-        found += alerts(seen, day, now_ms=now_ms, days=days)
-    return found
+    fields_by_grant: dict[str, tuple[NewField, ...]] = {}
+    anomalies: list[Alert] = []
+    for day in range(today, today - ALERT_DAYS, -1):
+        watched = department.usage_stats.watched(day, closed=closed_hours(day, days), own=own_name)
+        for names in (each.line for each in watched if each.line.grant_id not in fields_by_grant):
+            is_own = names.provider == own_name and names.grant_id
+            since_ms = now_ms - ALERT_DAYS * DAY_MS
+            fields_by_grant[names.grant_id] = (
+                _new_fields(department, view, names, since_ms) if is_own else ()
+            )
+        seen = (replace(each, fields=fields_by_grant[each.line.grant_id]) for each in watched)
+        anomalies += alerts(seen, day, now_ms=now_ms, days=days)
+    return anomalies
 
 
-def _known(view: StateView, question_id: bytes) -> QuestionState:
-    known = question(view, question_id)
-    assert known is not None, "a listed question is in the state"
-    return known
+def _get_listed_inquiry(view: StateView, inquiry_id: bytes) -> InquiryState:
+    state = get_inquiry(view, inquiry_id)
+    assert state is not None, "a listed inquiry is in the state"
+    return state
 
 
 def _new_fields(
-    service: Department, view: StateView, line: GrantNames, since_ms: int
+    department: Department, view: StateView, names: GrantNames, since_ms: int
 ) -> tuple[NewField, ...]:
-    """Return the fields of a grant, if any of them was asked for first since a moment."""
-    grant_id = bytes.fromhex(line.grant_id)
-    asked = service.vault.fields_asked(grant_id)
-    if asked is None or all(time_ms < since_ms for time_ms, _ in asked.first.values()):
+    """Return a grant's requested fields, if any of them was first requested since `since_ms`."""
+    grant_id = bytes.fromhex(names.grant_id)
+    usage = department.vault.get_field_usage(grant_id)
+    if usage is None or all(time_ms < since_ms for time_ms, _ in usage.first.values()):
         return ()
-    place = place_of(held_list(line.consumer, *line.dataset.split("/")))
-    prefix = store_keys.LIST_ITEM + place
-    held = view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
+    list_hash = hash_key(consumer_grants_list(names.consumer, *names.dataset.split("/")))
+    prefix = store_keys.LIST_ITEM + list_hash
+    grant_ids = view.reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
     others = []
-    for _, other_id in islice(held, EARLIER_GRANTS_MAX + 1):
-        known = None if other_id == grant_id else service.vault.fields_asked(other_id)
-        if known is not None:
-            others.append((known.first, known.exchanges))
-    return new_fields(asked.first, others)
+    for _, other_id in islice(grant_ids, EARLIER_GRANTS_MAX + 1):
+        other_usage = None if other_id == grant_id else department.vault.get_field_usage(other_id)
+        if other_usage is not None:
+            others.append((other_usage.first, other_usage.exchanges))
+    return new_fields(usage.first, others)
 
 
 def _alert_view(alert: Alert) -> AlertView:
     return AlertView(
         topic=alert.topic,
-        explains=alert.explains,
+        responsible=alert.explains,
         since_ms=alert.since_ms,
-        number=alert.number,
-        usual=alert.usual,
-        of=alert.of,
+        observed=alert.number,
+        baseline=alert.usual,
+        total=alert.of,
         fields=list(alert.fields),
         **alert.line._asdict(),
     )
 
 
-def _view(known: QuestionState) -> QuestionView:
-    asked, answer = known.asked, known.answer
-    return QuestionView(
-        question_id=known.question_id.hex(),
-        department=asked.department,
-        topic=asked.topic,
-        grant_id=None if asked.grant_id is None else asked.grant_id.hex(),
-        since_ms=asked.since_ms,
-        reason=asked.reason,
-        by=known.act.department,
-        actor=known.act.actor,
-        time_ms=known.act.time_ms,
-        answer=None if answer is None else _answer_view(answer),
+def _inquiry_view(state: InquiryState) -> InquiryView:
+    content, reply = state.body, state.reply
+    return InquiryView(
+        inquiry_id=state.inquiry_id.hex(),
+        department=content.department,
+        topic=content.topic,
+        grant_id=None if content.grant_id is None else content.grant_id.hex(),
+        since_ms=content.since_ms,
+        reason=content.reason,
+        opened_by=state.event.department,
+        actor=state.event.actor,
+        time_ms=state.event.time_ms,
+        reply=None if reply is None else _reply_view(reply),
     )
 
 
-def _answer_view(answer: GivenAnswer) -> AnswerView:
-    return AnswerView(
-        record_id=answer.record_id.hex(),
-        reason=answer.reason,
-        actor=answer.act.actor,
-        time_ms=answer.act.time_ms,
+def _reply_view(reply: ReplyState) -> InquiryReplyView:
+    return InquiryReplyView(
+        record_id=reply.record_id.hex(),
+        reason=reply.reason,
+        actor=reply.event.actor,
+        time_ms=reply.event.time_ms,
     )

@@ -1,4 +1,4 @@
-"""Routes of policies: publish, look up, try on earlier requests, and withdraw."""
+"""Policy routes: publish, look up, simulate and withdraw."""
 
 from itertools import islice
 from typing import Annotated
@@ -9,14 +9,15 @@ from starlette.responses import PlainTextResponse
 
 from audit.cedar import SCHEMA, decide, faults
 from contracts import policies as contract
-from contracts.catalogue import dataset
-from contracts.grants import grant
-from contracts.policies import POLICY_BYTES_MAX, policy
+from contracts.catalogue import get_dataset
+from contracts.grants import get_grant
+from contracts.policies import POLICY_BYTES_MAX
+from contracts.policies import get_policy as policy
 from contracts.state import grants_list
 from ledger import store_keys
-from ledger.store_keys import place_of
-from node.http.authorization import Reader, ServiceDep, Steward
-from node.http.pagination import Consistent, snapshot_of
+from ledger.store_keys import hash_key
+from node.http.authorization import DepartmentDep, Reader, Steward
+from node.http.pagination import Consistent, open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Decision, DryRunResult, Hex32, Model, Name, WriteResult
@@ -27,18 +28,18 @@ router = APIRouter(prefix="/policies", tags=["policies"], route_class=StrictRout
 
 NamePath = Annotated[Name, Path()]
 
-TRIED_MAX = 1_000
-"""Limit of the newest requests on which a policy is tried."""
+SIMULATED_MAX = 1_000
+"""How many of the latest grant requests a simulation covers."""
 
 
 class PolicyBody(Model):
-    """A policy in Cedar."""
+    """A policy in the Cedar language."""
 
     policy: str = Field(min_length=1, max_length=POLICY_BYTES_MAX)
 
 
-class PolicyTrialResult(BaseModel):
-    """A policy's decision on an earlier request, and that request's real status."""
+class PolicySimulationResult(BaseModel):
+    """A policy's decision on a past request, with that request's actual status."""
 
     grant_id: Hex32
     consumer: str
@@ -49,84 +50,88 @@ class PolicyTrialResult(BaseModel):
 
 
 @router.get("/schema", response_class=PlainTextResponse)
-def schema(_: Reader) -> str:
-    """Get the Cedar schema of the facts that a policy may use."""
+def get_policy_schema(_: Reader) -> str:
+    """Get the Cedar schema of the attributes that a policy may use."""
     return SCHEMA
 
 
 @router.get("/{publisher}/{name}", response_class=PlainTextResponse, dependencies=[Consistent])
-def show_policy(service: ServiceDep, _: Reader, publisher: NamePath, name: NamePath) -> str:
-    """Get the policy in force for a dataset."""
-    known = policy(service.node.view(), publisher, name)
-    if known is None or known.document is None:
+def get_policy(department: DepartmentDep, _: Reader, publisher: NamePath, name: NamePath) -> str:
+    """Get a dataset's current policy."""
+    state = policy(department.node.view(), publisher, name)
+    if state is None or state.document is None:
         raise Problem("not-found", f"{publisher}/{name} has no policy")
-    return service.approver.document(known.document)
+    return department.approver.read_policy(state.document)
 
 
 @router.post("/{name}", status_code=201)
 async def publish_policy(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
     name: NamePath,
-    wanted: PolicyBody,
+    payload: PolicyBody,
     options: Options,
 ) -> WriteResult | DryRunResult:
     """Publish the policy that decides requests for this department's dataset from now on."""
-    _check(wanted)
-    body, document = contract.PolicyPublish(name), wanted.policy.encode()
-    return await write(service, token, options, kind="policy.publish", body=body, document=document)
+    _validate(payload)
+    body, document = contract.PolicyPublish(name), payload.policy.encode()
+    return await write(
+        department, token, options, kind="policy.publish", body=body, document=document
+    )
 
 
-@router.post("/{name}/try")
-def try_policy(
-    service: ServiceDep, _: Steward, name: NamePath, wanted: PolicyBody
-) -> list[PolicyTrialResult]:
-    """Try a policy on the newest 1,000 requests for the dataset. This writes nothing."""
-    _check(wanted)
-    department = service.author.department
-    with snapshot_of(service) as view:
-        offered = dataset(view, department, name)
+@router.post("/{name}/simulate")
+def simulate_policy(
+    department: DepartmentDep, _: Steward, name: NamePath, payload: PolicyBody
+) -> list[PolicySimulationResult]:
+    """Simulate a policy on the latest 1,000 requests for the dataset, without writing anything."""
+    _validate(payload)
+    publisher = department.signer.department
+    with open_snapshot(department) as view:
+        offered = get_dataset(view, publisher, name)
         if offered is None:
-            raise Problem("not-found", f"there is no dataset {department}/{name}")
-        tried: list[PolicyTrialResult] = []
-        for grant_id in _newest(view.reader, grants_list(department, name)):
-            known = grant(view, grant_id)
-            assert known is not None, "a listed grant is in the state"
-            asked = known.asked
-            said = decide(wanted.policy, consumer=known.consumer, request=asked, offered=offered)
-            tried.append(
-                PolicyTrialResult(
+            raise Problem("not-found", f"there is no dataset {publisher}/{name}")
+        results: list[PolicySimulationResult] = []
+        for grant_id in _latest_items(view.reader, grants_list(publisher, name)):
+            grant_state = get_grant(view, grant_id)
+            assert grant_state is not None, "a listed grant is in the state"
+            request = grant_state.latest_request
+            decision = decide(
+                payload.policy, consumer=grant_state.consumer, request=request, offered=offered
+            )
+            results.append(
+                PolicySimulationResult(
                     grant_id=grant_id.hex(),
-                    consumer=known.consumer,
-                    purpose=asked.purpose,
-                    status=known.status,
-                    verdict=said.verdict,
-                    policies=list(said.policies),
+                    consumer=grant_state.consumer,
+                    purpose=request.purpose,
+                    status=grant_state.status,
+                    verdict=decision.verdict,
+                    policies=list(decision.policies),
                 )
             )
-    return tried
+    return results
 
 
 @router.post("/{name}/withdraw")
 async def withdraw_policy(
-    service: ServiceDep,
+    department: DepartmentDep,
     token: Steward,
     name: NamePath,
     decision: Decision,
     options: Options,
 ) -> WriteResult | DryRunResult:
-    """Withdraw the policy of this department's dataset. A steward decides its requests again."""
+    """Withdraw the policy of this department's dataset, so that a steward decides its requests."""
     body = contract.PolicyWithdraw(name, decision.reason)
-    return await write(service, token, options, kind="policy.withdraw", body=body)
+    return await write(department, token, options, kind="policy.withdraw", body=body)
 
 
-def _check(wanted: PolicyBody) -> None:
-    found = faults(wanted.policy)
-    if found:
-        raise Problem("invalid-request", "; ".join(found)[:2_000])
+def _validate(payload: PolicyBody) -> None:
+    errors = faults(payload.policy)
+    if errors:
+        raise Problem("invalid-request", "; ".join(errors)[:2_000])
 
 
-def _newest(reader: StoreReader, list_key: bytes) -> list[bytes]:
-    prefix = store_keys.LIST_ITEM + place_of(list_key)
-    found = reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
-    return [item for _, item in islice(found, TRIED_MAX)]
+def _latest_items(reader: StoreReader, list_key: bytes) -> list[bytes]:
+    prefix = store_keys.LIST_ITEM + hash_key(list_key)
+    rows = reader.scan(prefix, prefix + b"\xff" * 8, reverse=True)
+    return [item for _, item in islice(rows, SIMULATED_MAX)]

@@ -1,7 +1,7 @@
-"""Routes that return proof files, with the bytes that `concordat audit prove` writes.
+"""Routes that return proof files, identical to those that `concordat audit prove` writes.
 
-To check them, an app needs to trust only the genesis file. The node makes one at a time, in a
-thread of its own.
+To verify one, an application needs to trust only the genesis file. The node builds one proof at a
+time, in a worker thread.
 """
 
 import asyncio
@@ -13,11 +13,11 @@ from anyio.to_thread import run_sync
 from fastapi import APIRouter, Query, Request, Response
 
 from audit.proofs.build import Prover, Unprovable
-from node.http.authorization import Anybody, GrantPath, Reader, RecordPath, ServiceDep
-from node.http.media import BYTES_TYPE, answering
-from node.http.pagination import snapshot_of
+from node.http.authorization import AnyRole, DepartmentDep, GrantPath, Reader, RecordPath
+from node.http.media import BYTES_TYPE, produces
+from node.http.pagination import open_snapshot
 from node.http.problems import Problem
-from node.http.routes.tlog import certified
+from node.http.routes.tlog import require_certificate
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Hex32
 from node.runtime.node import Node
@@ -26,67 +26,76 @@ from node.tasks.department import Department
 
 router = APIRouter(tags=["proofs"], route_class=StrictRoute)
 
-CERTIFIED_S = 2.0
-"""Limit of the wait for the newest block's certificate, in seconds."""
+CERTIFICATE_TIMEOUT_S = 2.0
+"""Timeout for the latest block's certificate, in seconds."""
 
-Make = Callable[[Prover], bytes]
+ProofBuilder = Callable[[Prover], bytes]
 
 
-@router.get("/records/{record_id}/proof", **answering(BYTES_TYPE))
+@router.get("/records/{record_id}/proof", **produces(BYTES_TYPE))
 async def prove_record(
-    service: ServiceDep,
+    department: DepartmentDep,
     request: Request,
-    _: Anybody,
+    _: AnyRole,
     record_id: RecordPath,
-    exchange_id: Annotated[Hex32 | None, Query(description="the exchange's receipt in it")] = None,
+    exchange_id: Annotated[
+        Hex32 | None, Query(description="prove only this exchange's receipt")
+    ] = None,
 ) -> Response:
     """Get the proof file of a record, or of one exchange's receipt in it."""
     record = bytes.fromhex(record_id)
 
-    def make(prover: Prover) -> bytes:
+    def build(prover: Prover) -> bytes:
         if exchange_id is None:
             return prover.record(record)
         return prover.receipt(bytes.fromhex(exchange_id), record)
 
-    return await _file(request, lambda: _of_tree(service, make))
+    return await _proof_response(request, lambda: _prove_from_tree(department, build))
 
 
-@router.get("/grants/{grant_id}/proof", **answering(BYTES_TYPE))
+@router.get("/grants/{grant_id}/proof", **produces(BYTES_TYPE))
 async def prove_grant(
-    service: ServiceDep, request: Request, _: Reader, grant_id: GrantPath
+    department: DepartmentDep, request: Request, _: Reader, grant_id: GrantPath
 ) -> Response:
     """Get the proof file of a grant's state: its terms and its status."""
     grant = bytes.fromhex(grant_id)
-    await newest_certified(service.node)
-    return await _file(request, lambda: _of_state(service, lambda prover: prover.grant(grant)))
+    await wait_until_certified(department.node)
+    return await _proof_response(
+        request, lambda: _prove_from_state(department, lambda prover: prover.grant(grant))
+    )
 
 
-@router.get("/ledger/voters", **answering(BYTES_TYPE))
-async def voter_chain(service: ServiceDep, request: Request, _: Anybody) -> Response:
-    """Get the voter chain. Proofs need it once the voters have changed."""
-    return await _file(request, lambda: _of_tree(service, lambda prover: prover.voters()))
+@router.get("/ledger/voters", **produces(BYTES_TYPE))
+async def get_voter_chain(department: DepartmentDep, request: Request, _: AnyRole) -> Response:
+    """Get the voter chain, which is needed to verify proofs once the voters have changed."""
+    return await _proof_response(
+        request, lambda: _prove_from_tree(department, lambda prover: prover.voter_chain())
+    )
 
 
-async def newest_certified(node: Node) -> None:
-    """Wait until the newest block is certified. The thread for proofs stays free meanwhile.
+async def wait_until_certified(node: Node) -> None:
+    """Wait until the latest block is certified, without occupying the proof thread.
 
-    Raises Problem after CERTIFIED_S.
+    Raises:
+        Problem: `CERTIFICATE_TIMEOUT_S` has passed.
     """
     events = node.events
     try:
-        async with asyncio.timeout(CERTIFIED_S):
+        async with asyncio.timeout(CERTIFICATE_TIMEOUT_S):
             while (certified := events.certified_height) < events.height:
                 async with aclosing(events.heights(certified, certified=True)) as heights:
                     if await anext(heights, None) is None:
-                        return  # the node stops
+                        return  # the node is shutting down
     except TimeoutError:
-        raise Problem("busy", "the newest block is not certified", retry_after_ms=1_000) from None
+        raise Problem(
+            "busy", "the latest block is not certified yet", retry_after_ms=1_000
+        ) from None
 
 
-async def _file(request: Request, make: Callable[[], bytes]) -> Response:
-    """Answer with a proof file. Raises Problem."""
+async def _proof_response(request: Request, build: Callable[[], bytes]) -> Response:
+    """Build a proof file in the proof thread, and convert its errors to problems."""
     try:
-        data = await run_sync(make, limiter=request.app.state.proofs)
+        data = await run_sync(build, limiter=request.app.state.proof_limiter)
     except NotCertified as error:
         raise Problem("busy", str(error), retry_after_ms=1_000) from None
     except Unprovable as error:
@@ -94,15 +103,15 @@ async def _file(request: Request, make: Callable[[], bytes]) -> Response:
     return Response(data, media_type=BYTES_TYPE)
 
 
-def _of_tree(service: Department, make: Make) -> bytes:
-    """Make a proof that needs only leaves, as of the newest certificate. Blocks."""
-    certificate = certified(service)
-    with snapshot_of(service) as view:
-        return make(prover_of(service.node, view.reader, certificate))
+def _prove_from_tree(department: Department, build: ProofBuilder) -> bytes:
+    """Build a proof that needs only leaves, against the latest certificate. Blocks."""
+    certificate = require_certificate(department)
+    with open_snapshot(department) as view:
+        return build(prover_of(department.node, view.reader, certificate))
 
 
-def _of_state(service: Department, make: Make) -> bytes:
-    """Prove the state once the newest block is certified. Blocks. Raises NotCertified."""
-    state = CertifiedSnapshot(service.node)
+def _prove_from_state(department: Department, build: ProofBuilder) -> bytes:
+    """Build a state proof. Blocks. Raises NotCertified unless the latest block is certified."""
+    state = CertifiedSnapshot(department.node)
     with state as reader:
-        return make(prover_of(service.node, reader, state.certificate))
+        return build(prover_of(department.node, reader, state.certificate))

@@ -1,4 +1,4 @@
-"""The route that submits many signed records at once. The ledger judges each by itself."""
+"""The route that submits a batch of signed records. The ledger validates each independently."""
 
 from collections.abc import Sequence
 
@@ -9,12 +9,12 @@ from pydantic import BaseModel
 from ledger.errors import Malformed
 from ledger.records import Record, parse_record
 from node.credentials.tokens import holder
-from node.http.authorization import App, ServiceDep
-from node.http.media import BYTES_TYPE, taking
+from node.http.authorization import App, DepartmentDep
+from node.http.media import BYTES_TYPE, consumes
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import Hex32
-from node.http.submit import STOPPING, WaitQuery
+from node.http.submit import GRANT_STOPPING_KINDS, WaitQuery
 from node.replica import ports
 from node.runtime.node import OutcomeUnknown
 from node.tasks.department import Department
@@ -22,7 +22,7 @@ from node.tasks.department import Department
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 
 RECORDS_MAX = 1_000
-"""Limit of the records in one request."""
+"""Maximum records in one request."""
 
 MSGPACK = "application/msgpack"
 
@@ -30,9 +30,11 @@ _RECORDS = msgspec.msgpack.Decoder(list[bytes])
 
 
 class RecordOutcome(BaseModel):
-    """The outcome of one record: its place, or why it has none. code: as of `POST /v1/records`.
+    """The outcome of one record: its location on the ledger, or an error.
 
-    `unknown-outcome`: the record was submitted, but its outcome was not known in time.
+    Attributes:
+        code: As for `POST /v1/records`. `unknown-outcome` means that the record was submitted, but
+            the wait timed out.
     """
 
     record_id: Hex32
@@ -43,7 +45,7 @@ class RecordOutcome(BaseModel):
 
 
 class BatchResult(BaseModel):
-    """The outcomes in the order of the records. accepted: number of records on the ledger."""
+    """The outcomes, in the order of the request. `accepted` counts the records on the ledger."""
 
     accepted: int
     certified: bool
@@ -53,71 +55,74 @@ class BatchResult(BaseModel):
 @router.post(
     "/records/batch",
     response_model=BatchResult,
-    openapi_extra=taking(MSGPACK, BYTES_TYPE),
+    openapi_extra=consumes(MSGPACK, BYTES_TYPE),
 )
 async def submit_batch(
-    service: ServiceDep, request: Request, token: App, wait: WaitQuery = "certified"
+    department: DepartmentDep, request: Request, token: App, wait: WaitQuery = "certified"
 ) -> Response:
-    """Submit up to 1,000 signed records of this department: a MessagePack array of their bytes.
+    """Submit up to 1,000 signed records of this department, as a MessagePack array of byte strings.
 
-    Each record is accepted or refused by itself. The node refuses the whole request if one record
-    is malformed, belongs to another department, or may end or suspend a grant. Submit such a record
-    alone to `POST /v1/records`. The node then stops the grant's exchanges at once.
+    Each record is accepted or refused independently. The whole request is rejected if any record is
+    malformed, belongs to another department, or may end or suspend a grant. Submit the latter
+    individually to `POST /v1/records`, so that the node stops the grant's exchanges immediately.
     """
-    submitted = _parsed(service, await request.body())
-    timeout_s = service.node.config.http.wait_timeout_ms / 1000
-    sender = holder(service.author.department, token.name)
-    outcomes = await service.node.submit_all(
+    submitted = _parse_batch(department, await request.body())
+    timeout_s = department.node.config.http.wait_timeout_ms / 1000
+    sender = holder(department.signer.department, token.name)
+    outcomes = await department.node.submit_all(
         submitted, wait=wait, timeout_s=timeout_s, sender=sender
     )
-    answer = _answer(submitted, outcomes, certified=wait == "certified")
-    return Response(msgspec.json.encode(answer), media_type="application/json")
+    result = _build_result(submitted, outcomes, certified=wait == "certified")
+    return Response(msgspec.json.encode(result), media_type="application/json")
 
 
-def _parsed(service: Department, body: bytes) -> list[Record]:
+def _parse_batch(department: Department, body: bytes) -> list[Record]:
     try:
         raws = _RECORDS.decode(body)
     except msgspec.MsgspecError as error:
-        raise Problem("invalid-request", f"the body is no array of records: {error}") from None
+        raise Problem("invalid-request", f"the body is not an array of records: {error}") from None
     if not 0 < len(raws) <= RECORDS_MAX:
-        raise Problem("invalid-request", f"{len(raws)} records; 1 to {RECORDS_MAX} are taken")
+        raise Problem(
+            "invalid-request", f"a batch needs 1 to {RECORDS_MAX} records, not {len(raws)}"
+        )
     records = []
-    for place, raw in enumerate(raws, start=1):
+    for position, raw in enumerate(raws, start=1):
         try:
             record = parse_record(raw)
         except Malformed as error:
-            raise Problem("refused", f"record {place}: {error}", code="malformed-record") from None
-        if record.header.department != service.author.department:
-            only = f"this node takes records of {service.author.department} only"
-            raise Problem("wrong-role", f"record {place}: {only}")
-        if record.header.kind in STOPPING:
-            detail = f"record {place}: a {record.header.kind} is submitted by itself"
+            raise Problem(
+                "refused", f"record {position}: {error}", code="malformed-record"
+            ) from None
+        if record.header.department != department.signer.department:
+            reason = f"this node only accepts records of {department.signer.department}"
+            raise Problem("wrong-role", f"record {position}: {reason}")
+        if record.header.kind in GRANT_STOPPING_KINDS:
+            detail = f"record {position}: {record.header.kind} must be submitted individually"
             raise Problem("invalid-request", detail)
         records.append(record)
     return records
 
 
-def _answer(
+def _build_result(
     records: Sequence[Record],
     outcomes: Sequence[ports.Accepted | ports.Rejected | OutcomeUnknown],
     *,
     certified: bool,
 ) -> dict[str, object]:
-    """Build the content of `BatchResult` as plain values: models would cost more than the
-    records."""
-    shown: list[dict[str, object]] = []
+    """Build a `BatchResult` as plain values, because models would cost more than the records."""
+    items: list[dict[str, object]] = []
     accepted = 0
     for record, outcome in zip(records, outcomes, strict=True):
         record_id = record.record_id.hex()
         match outcome:
             case ports.Accepted(height, leaf_index):
                 accepted += 1
-                shown.append({"record_id": record_id, "height": height, "leaf_index": leaf_index})
+                items.append({"record_id": record_id, "height": height, "leaf_index": leaf_index})
             case ports.Rejected():
-                shown.append(
+                items.append(
                     {"record_id": record_id, "code": outcome.code, "detail": outcome.detail}
                 )
             case OutcomeUnknown():
-                detail = "it is on its way"
-                shown.append({"record_id": record_id, "code": "unknown-outcome", "detail": detail})
-    return {"accepted": accepted, "certified": certified, "outcomes": shown}
+                detail = "the record is still pending"
+                items.append({"record_id": record_id, "code": "unknown-outcome", "detail": detail})
+    return {"accepted": accepted, "certified": certified, "outcomes": items}

@@ -1,4 +1,4 @@
-"""Routes of the ledger itself: records, blocks, and the raw bytes that auditors verify."""
+"""Ledger routes: records, blocks, and the raw bytes that auditors verify."""
 
 from typing import Annotated
 
@@ -10,21 +10,20 @@ from ledger.codec import encode
 from ledger.records import RecordLeaf, parse_leaf
 from ledger.store_keys import find_header, find_record, read_leaf
 from ledger.types import LeafIndex
-from node.http.authorization import App, Auditor, Reader, RecordPath, ServiceDep
-from node.http.media import BYTES_TYPE, answering, taking
+from node.http.authorization import App, Auditor, DepartmentDep, Reader, RecordPath
+from node.http.media import BYTES_TYPE, consumes, produces
 from node.http.pagination import (
     Consistent,
     CursorQuery,
     LimitQuery,
-    check_reaches,
+    check_leaf_backfilled,
     height_of_leaf,
-    page,
-    record_view,
-    snapshot_of,
+    open_snapshot,
+    paginate,
 )
 from node.http.parameters import KindQuery, check_departments
 from node.http.problems import Problem
-from node.http.routes.tlog import certified
+from node.http.routes.tlog import require_certificate
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import (
     BlockView,
@@ -34,39 +33,41 @@ from node.http.schemas.sharing import (
     RecordView,
     WriteResult,
 )
-from node.http.submit import DryRunQuery, WaitQuery, take_record
+from node.http.serializers import record_view
+from node.http.submit import DryRunQuery, WaitQuery, submit_signed
 
 router = APIRouter(tags=["ledger"], route_class=StrictRoute)
 
 PAGE_BYTES_MAX = 8 * 1024 * 1024
 
 
-@router.post("/records", status_code=201, openapi_extra=taking(BYTES_TYPE))
+@router.post("/records", status_code=201, openapi_extra=consumes(BYTES_TYPE))
 async def submit_record(
-    service: ServiceDep,
+    department: DepartmentDep,
     request: Request,
     token: App,
     wait: WaitQuery = "certified",
     dry_run: DryRunQuery = False,
 ) -> WriteResult | DryRunResult:
-    """Submit one record that this department has signed, as bytes.
+    """Submit the bytes of one record that this department has signed.
 
-    The node also takes other departments' ballots, proposals, and records that add or revoke a key.
+    The node also accepts other departments' ballots, proposals, and records that add or revoke a
+    key.
     """
-    return await take_record(service, await request.body(), token, wait=wait, dry_run=dry_run)
+    return await submit_signed(department, await request.body(), token, wait=wait, dry_run=dry_run)
 
 
 @router.get("/records", dependencies=[Consistent])
 def list_records(
-    service: ServiceDep,
+    own_department: DepartmentDep,
     _: Auditor,
     kind: KindQuery,
     department: Annotated[Name | None, Query()] = None,
     cursor: CursorQuery = None,
     limit: LimitQuery = 100,
 ) -> RecordPage:
-    """List records in the order of the ledger."""
-    with snapshot_of(service) as view:
+    """List records in ledger order."""
+    with open_snapshot(own_department) as view:
         check_departments(view, department)
 
         def parse(key: bytes, leaf: bytes) -> RecordView | None:
@@ -79,30 +80,30 @@ def list_records(
             height = height_of_leaf(view.reader, index)
             return record_view(leaf, leaf_index=index, height=height, raw=None)
 
-        items, following = page(service, view, store_keys.LEAF, cursor, limit, parse)
-    return RecordPage(items=items, next=following)
+        items, next_cursor = paginate(own_department, view, store_keys.LEAF, cursor, limit, parse)
+    return RecordPage(items=items, next=next_cursor)
 
 
 @router.get("/records/{record_id}", dependencies=[Consistent])
-def show_record(service: ServiceDep, _: Reader, record_id: RecordPath) -> RecordView:
-    """Get one record. `raw` holds its signed bytes."""
-    with snapshot_of(service) as view:
+def get_record(department: DepartmentDep, _: Reader, record_id: RecordPath) -> RecordView:
+    """Get one record. `raw` contains its signed bytes."""
+    with open_snapshot(department) as view:
         store = view.reader
-        place = find_record(store.get, bytes.fromhex(record_id))
-        if place is None:
-            check_reaches(service, view, 0)
+        location = find_record(store.get, bytes.fromhex(record_id))
+        if location is None:
+            check_leaf_backfilled(department, view, 0)
             raise Problem("not-found", f"there is no record {record_id}")
-        leaf = read_leaf(store.get, place.leaf_index)
-        attached = store.get(store_keys.attached_key(place.leaf_index))
-        return record_view(leaf, **place._asdict(), raw=encode((leaf, attached)))
+        leaf = read_leaf(store.get, location.leaf_index)
+        attached = store.get(store_keys.attached_key(location.leaf_index))
+        return record_view(leaf, **location._asdict(), raw=encode((leaf, attached)))
 
 
 @router.get("/blocks/{height}", dependencies=[Consistent])
-def show_block(
-    service: ServiceDep, _: Reader, height: Annotated[int, Path(ge=1, lt=2**63)]
+def get_block(
+    department: DepartmentDep, _: Reader, height: Annotated[int, Path(ge=1, lt=2**63)]
 ) -> BlockView:
     """Get the header of one block."""
-    store = service.node.store
+    store = department.node.store
     index = find_header(store.get, height)
     if index is None:
         raise Problem("not-found", f"there is no block {height} yet")
@@ -121,25 +122,28 @@ def show_block(
     )
 
 
-@router.get("/checkpoint", **answering("text/plain"))
-def checkpoint(service: ServiceDep, _: Reader) -> Response:
-    """Get the newest certificate as a signed note (C2SP tlog-checkpoint, tlog-cosignature)."""
-    return Response(certified(service).to_note().to_bytes(), media_type="text/plain; charset=utf-8")
+@router.get("/checkpoint", **produces("text/plain"))
+def get_checkpoint(department: DepartmentDep, _: Reader) -> Response:
+    """Get the latest certificate as a signed note (C2SP tlog-checkpoint, tlog-cosignature)."""
+    return Response(
+        require_certificate(department).to_note().to_bytes(), media_type="text/plain; charset=utf-8"
+    )
 
 
-@router.get("/ledger/entries", **answering(BYTES_TYPE))
-def raw_entries(
-    service: ServiceDep,
+@router.get("/ledger/entries", **produces(BYTES_TYPE))
+def get_raw_entries(
+    department: DepartmentDep,
     _: Auditor,
     start: Annotated[int, Query(ge=0, lt=2**63)] = 0,
     count: Annotated[int, Query(ge=1, le=10_000)] = 1_000,
 ) -> Response:
-    """Get raw keys and values of the ledger from leaf `start` on, to verify it: MessagePack pairs.
+    """Get the ledger's raw keys and values from leaf `start`, as MessagePack pairs, for
+    verification.
 
     Each leaf comes with its attachment. The first page (`start=0`) also has all certificates. The
-    header `Concordat-Next` names the next `start`.
+    `Concordat-Next` header gives the next `start`.
     """
-    with snapshot_of(service) as view:
+    with open_snapshot(department) as view:
         pairs: list[tuple[bytes, bytes]] = []
         size = 0
         index = start

@@ -1,8 +1,8 @@
-"""Routes for public transparency-log tools: C2SP tlog-tiles, and Merkle proofs (RFC 9162).
+"""Routes for public transparency-log tools: C2SP tlog-tiles and Merkle proofs (RFC 9162).
 
-All answers are as of the newest certificate. The node adds a log signature by its own publication
-key to the note, so that standard tools can read it. That signature is *this node's* claim. Only the
-certificate is the ledger's.
+All responses reflect the latest certificate. The node adds a log signature with its own publication
+key to the note, so that standard tools can read it. That signature speaks for *this node* only; the
+certificate speaks for the ledger.
 """
 
 import base64
@@ -10,7 +10,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path, Query, Response
 
-from audit.evidence.statements import show_proposal
+from audit.evidence.statements import encode_served_proposal
 from ledger import store_keys
 from ledger.checkpoints import Certificate
 from ledger.codec import encode
@@ -26,9 +26,9 @@ from ledger.tree import (
     parse_index_path,
 )
 from ledger.types import TreeSize
-from node.http.authorization import Auditor, Reader, RecordPath, ServiceDep
-from node.http.media import BYTES_TYPE, answering
-from node.http.pagination import check_reaches, snapshot_of
+from node.http.authorization import Auditor, DepartmentDep, Reader, RecordPath
+from node.http.media import BYTES_TYPE, produces
+from node.http.pagination import check_leaf_backfilled, open_snapshot
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
 from node.http.schemas.sharing import ConsistencyView, InclusionView
@@ -39,18 +39,18 @@ router = APIRouter(tags=["transparency"], route_class=StrictRoute)
 tlog_router = APIRouter(tags=["transparency"])
 
 PAGE_BYTES_MAX = 8 * 1024 * 1024
-"""Limit of the bytes that are read from the store for one page of statements."""
+"""Maximum bytes read from the store for one page of statements."""
 
-_FOR_EVER = {"Cache-Control": "private, max-age=31536000, immutable"}
+_IMMUTABLE = {"Cache-Control": "private, max-age=31536000, immutable"}
 
 
-@tlog_router.get("/checkpoint", **answering("text/plain"))
-def log_checkpoint(service: ServiceDep, _: Reader) -> Response:
-    """Get the newest certificate as a signed note, with a signature by this node's publication key.
+@tlog_router.get("/checkpoint", **produces("text/plain"))
+def get_log_checkpoint(department: DepartmentDep, _: Reader) -> Response:
+    """Get the latest certificate as a note signed with this node's publication key.
 
-    If witnesses are configured, get the newest note that one cosigned, unless it is too old.
+    If witnesses are configured, this returns the latest cosigned note, unless it is too old.
     """
-    note = service.witnessed.shown(certified(service))
+    note = department.witness_client.shown(require_certificate(department))
     return Response(
         note.to_bytes(),
         media_type="text/plain; charset=utf-8",
@@ -61,127 +61,132 @@ def log_checkpoint(service: ServiceDep, _: Reader) -> Response:
 IndexPath = Annotated[str, Path(max_length=100, description="<index>[.p/<width>]")]
 
 
-@tlog_router.get("/tile/entries/{index:path}", **answering(BYTES_TYPE))
-def log_entries(service: ServiceDep, _: Reader, index: IndexPath) -> Response:
-    """Get a tile of leaves, each after its length. A full tile has 256."""
-    first, width = _place(service, 0, index)
-    with snapshot_of(service) as view:
-        found = [read_leaf(view.reader.get, at) for at in range(first, first + width)]
-    return Response(encode_entries(found), media_type=BYTES_TYPE, headers=_FOR_EVER)
+@tlog_router.get("/tile/entries/{index:path}", **produces(BYTES_TYPE))
+def get_entry_tile(department: DepartmentDep, _: Reader, index: IndexPath) -> Response:
+    """Get a tile of length-prefixed leaves. A full tile has 256."""
+    first, width = _parse_tile_path(department, 0, index)
+    with open_snapshot(department) as view:
+        leaves = [read_leaf(view.reader.get, position) for position in range(first, first + width)]
+    return Response(encode_entries(leaves), media_type=BYTES_TYPE, headers=_IMMUTABLE)
 
 
-@tlog_router.get("/tile/{level}/{index:path}", **answering(BYTES_TYPE))
-def log_tile(
-    service: ServiceDep,
+@tlog_router.get("/tile/{level}/{index:path}", **produces(BYTES_TYPE))
+def get_hash_tile(
+    department: DepartmentDep,
     _: Reader,
     level: Annotated[int, Path(ge=0, lt=LEVELS_MAX)],
     index: IndexPath,
 ) -> Response:
-    """Get a tile of hashes of one level. A full tile has 256."""
-    first, width = _place(service, level, index)
-    with snapshot_of(service) as view:
+    """Get a tile of hashes at one level. A full tile has 256."""
+    first, width = _parse_tile_path(department, level, index)
+    with open_snapshot(department) as view:
         nodes = stored_nodes(
-            view.reader, TreeSize((first + width) << (TILE_HEIGHT * level)), service.node.tile_roots
+            view.reader,
+            TreeSize((first + width) << (TILE_HEIGHT * level)),
+            department.node.tile_roots,
         )
-        hashes = [nodes(TILE_HEIGHT * level, at) for at in range(first, first + width)]
-    return Response(b"".join(hashes), media_type=BYTES_TYPE, headers=_FOR_EVER)
+        hashes = [nodes(TILE_HEIGHT * level, position) for position in range(first, first + width)]
+    return Response(b"".join(hashes), media_type=BYTES_TYPE, headers=_IMMUTABLE)
 
 
-def _place(service: Department, level: int, path: str) -> tuple[int, int]:
-    """Return a tile's first hash or leaf and their number. Raises Problem if it is not
-    certified."""
-    place, partial, text = path.partition(".p/")
+def _parse_tile_path(department: Department, level: int, path: str) -> tuple[int, int]:
+    """Return the index of a tile's first hash or leaf, and the tile's width.
+
+    Raises:
+        Problem: The path is malformed, or the tile is not in the certified tree.
+    """
+    index_path, partial, width_text = path.partition(".p/")
     try:
-        index = parse_index_path(place)
-        width = int(text) if partial else TILE_WIDTH
+        index = parse_index_path(index_path)
+        width = int(width_text) if partial else TILE_WIDTH
     except (Malformed, ValueError):
-        raise Problem("not-found", f"{path} names no tile") from None
-    if (partial and str(width) != text) or not 0 < width <= TILE_WIDTH - bool(partial):
-        raise Problem("not-found", f"{path} names no tile")
+        raise Problem("not-found", f"{path} is not a tile path") from None
+    if (partial and str(width) != width_text) or not 0 < width <= TILE_WIDTH - bool(partial):
+        raise Problem("not-found", f"{path} is not a tile path")
     first = index * TILE_WIDTH
-    if first + width > certified(service).tree_size >> (TILE_HEIGHT * level):
+    if first + width > require_certificate(department).tree_size >> (TILE_HEIGHT * level):
         raise Problem("not-found", f"the certified tree has no tile {path} at level {level}")
     return first, width
 
 
 @router.get("/ledger/consistency")
-def consistency(
-    service: ServiceDep,
+def get_consistency_proof(
+    department: DepartmentDep,
     _: Reader,
     old: Annotated[int, Query(ge=1, lt=2**63)],
     new: Annotated[int, Query(ge=1, lt=2**63)],
 ) -> ConsistencyView:
-    """Get the proof that the tree of `old` leaves is a prefix of that of `new` (RFC 9162
-    §2.1.4)."""
+    """Get a consistency proof between the tree sizes `old` and `new` (RFC 9162 §2.1.4)."""
     if old > new:
-        raise Problem("invalid-request", f"old is {old}, which is more than new, {new}")
-    size = certified(service).tree_size
+        raise Problem("invalid-request", f"old ({old}) is greater than new ({new})")
+    size = require_certificate(department).tree_size
     if new > size:
         raise Problem("not-found", f"{size} leaves are certified, not {new}")
-    with snapshot_of(service) as view:
-        check_reaches(service, view, old)
-        nodes = stored_nodes(view.reader, TreeSize(new), service.node.tile_roots)
+    with open_snapshot(department) as view:
+        check_leaf_backfilled(department, view, old)
+        nodes = stored_nodes(view.reader, TreeSize(new), department.node.tile_roots)
         proof = consistency_proof(nodes, old_size=TreeSize(old), new_size=TreeSize(new))
     hashes = [base64.b64encode(digest).decode("ascii") for digest in proof]
     return ConsistencyView(old_size=old, new_size=new, hashes=hashes)
 
 
-@router.get("/ledger/statements", **answering(BYTES_TYPE))
-def statements(
-    service: ServiceDep,
+@router.get("/ledger/statements", **produces(BYTES_TYPE))
+def get_statements(
+    department: DepartmentDep,
     _: Auditor,
     after: Annotated[str, Query(pattern=r"^([0-9a-f]{2}){0,64}$")] = "",
 ) -> Response:
-    """Get the statements that nodes signed beside certificates: MessagePack pairs of keys and
-    values.
+    """Get signed statements other than certificates, as MessagePack key-value pairs.
 
-    These are this node's newest signatures, its evidence against others, and its Raft log's
-    proposals without their entries. The header `Concordat-Next` names the next `after`, empty at
-    the end.
+    These are this node's latest signatures, its evidence against other nodes, and the proposals in
+    its Raft log without their entries. The `Concordat-Next` header gives the next `after`, and is
+    empty on the last page.
     """
     pairs: list[tuple[bytes, bytes]] = []
     size = 0
     start = bytes.fromhex(after)
-    with snapshot_of(service) as view:
+    with open_snapshot(department) as view:
         for prefix in (store_keys.ENTRY, store_keys.OWN_SIGNATURE, store_keys.EVIDENCE):
             first = max(prefix, start + b"\x00" if start else prefix)
-            before = view.reader.get(start) if start[:1] == store_keys.ENTRY == prefix else None
+            previous = view.reader.get(start) if start[:1] == store_keys.ENTRY == prefix else None
             for key, stored in view.reader.scan(first, bytes([prefix[0] + 1])):
                 value: bytes | None = stored
                 if prefix == store_keys.ENTRY:
-                    value = show_proposal(stored, before, service.node.ledger_id)
-                    before = stored
+                    value = encode_served_proposal(stored, previous, department.node.ledger_id)
+                    previous = stored
                 if value is not None:
                     pairs.append((key, value))
                 size += len(stored)
                 if size > PAGE_BYTES_MAX:
-                    return _page_of(pairs, key.hex())
-    return _page_of(pairs, "")
+                    return _statements_response(pairs, key.hex())
+    return _statements_response(pairs, "")
 
 
-def _page_of(pairs: list[tuple[bytes, bytes]], following: str) -> Response:
-    return Response(encode(pairs), media_type=BYTES_TYPE, headers={"Concordat-Next": following})
+def _statements_response(pairs: list[tuple[bytes, bytes]], next_cursor: str) -> Response:
+    return Response(encode(pairs), media_type=BYTES_TYPE, headers={"Concordat-Next": next_cursor})
 
 
 @router.get("/records/{record_id}/inclusion")
-def inclusion(service: ServiceDep, _: Reader, record_id: RecordPath) -> InclusionView:
-    """Get a record's inclusion proof in the newest certified tree (RFC 9162 §2.1.3)."""
-    certificate = certified(service)
-    with snapshot_of(service) as view:
-        place = find_record(view.reader.get, bytes.fromhex(record_id))
-        check_reaches(service, view, 0 if place is None else place.leaf_index)
-        if place is None or place.leaf_index >= certificate.tree_size:
+def get_inclusion_proof(
+    department: DepartmentDep, _: Reader, record_id: RecordPath
+) -> InclusionView:
+    """Get a record's inclusion proof in the latest certified tree (RFC 9162 §2.1.3)."""
+    certificate = require_certificate(department)
+    with open_snapshot(department) as view:
+        location = find_record(view.reader.get, bytes.fromhex(record_id))
+        check_leaf_backfilled(department, view, 0 if location is None else location.leaf_index)
+        if location is None or location.leaf_index >= certificate.tree_size:
             raise Problem("not-found", f"there is no certified record {record_id}")
         size = TreeSize(certificate.tree_size)
-        nodes = stored_nodes(view.reader, size, service.node.tile_roots)
-        path = inclusion_proof(nodes, leaf_index=place.leaf_index, tree_size=size)
+        nodes = stored_nodes(view.reader, size, department.node.tile_roots)
+        path = inclusion_proof(nodes, leaf_index=location.leaf_index, tree_size=size)
     hashes = [base64.b64encode(digest).decode("ascii") for digest in path]
-    return InclusionView(leaf_index=place.leaf_index, tree_size=size, hashes=hashes)
+    return InclusionView(leaf_index=location.leaf_index, tree_size=size, hashes=hashes)
 
 
-def certified(service: Department) -> Certificate:
-    """Return the newest certificate. Raises Problem if there is none yet."""
-    certificate = service.node.certificate
+def require_certificate(department: Department) -> Certificate:
+    """Return the latest certificate. Raises Problem if there is none yet."""
+    certificate = department.node.certificate
     if certificate is None:
         raise Problem("not-found", "nothing is certified yet")
     return certificate

@@ -1,4 +1,4 @@
-"""Routes that say how much was read, from the node's tallies (`node.tasks.usage_stats`)."""
+"""Routes for the node's usage statistics (`node.tasks.usage_stats`)."""
 
 from typing import Annotated
 
@@ -6,9 +6,9 @@ from fastapi import APIRouter, Query
 from pydantic import BaseModel
 
 from audit.reports.queries import ALWAYS
-from audit.reports.usage_stats import COUNTS, Usage, UsageAt, Use
+from audit.reports.usage_stats import Usage, UsageAt, Use
 from node.errors import StatsNotReady
-from node.http.authorization import Reader, ServiceDep
+from node.http.authorization import DepartmentDep, Reader
 from node.http.parameters import check_departments
 from node.http.problems import Problem
 from node.http.routing import StrictRoute
@@ -16,26 +16,37 @@ from node.http.schemas.sharing import Name
 from node.tasks.department import Department
 from node.tasks.usage_stats import UsageStats
 
-router = APIRouter(prefix="/tallies", tags=["audit"], route_class=StrictRoute)
+router = APIRouter(prefix="/usage", tags=["audit"], route_class=StrictRoute)
 
 FromQuery = Annotated[
-    int, Query(ge=ALWAYS[0], le=ALWAYS[1], description="first moment, ms since 1970")
+    int, Query(ge=ALWAYS[0], le=ALWAYS[1], description="start (inclusive), Unix time in ms")
 ]
-ToQuery = Annotated[int, Query(ge=ALWAYS[0], le=ALWAYS[1], description="first moment after it")]
+ToQuery = Annotated[
+    int, Query(ge=ALWAYS[0], le=ALWAYS[1], description="end (exclusive), Unix time in ms")
+]
 
 
-class TallyView(BaseModel):
-    """Counts of a period. exchanges: receipts. rows, size_bytes, people: as receipts round them up.
-    A person of two receipts counts twice. people_most: of the exchange that was about most.
-    denied: requests that a rule refused. failed: requests that the provider could not serve.
-    mean_receipt_ms: from the making of a receipt to its block. mean_acknowledge_ms: from there to
-    the acknowledgement, null without any. fields: the granted fields of each exchange, together."""
+class UsageCounts(BaseModel):
+    """Usage counts for a period.
+
+    Attributes:
+        exchanges: Number of receipts.
+        rows, size_bytes, subjects: Rounded up as in the receipts. A person who appears in two
+            receipts counts twice.
+        subjects_max: The most data subjects in one exchange.
+        denied: Requests that a rule denied.
+        failed: Requests that the provider could not serve.
+        fields: The number of granted fields, summed over all exchanges.
+        mean_receipt_ms: Mean time from the creation of a receipt to its block.
+        mean_acknowledge_ms: Mean time from that block to the acknowledgement; null if there is
+            none.
+    """
 
     exchanges: int
     rows: int
     size_bytes: int
-    people: int
-    people_most: int
+    subjects: int
+    subjects_max: int
     acknowledged: int
     voided: int
     denied: int
@@ -46,104 +57,128 @@ class TallyView(BaseModel):
 
 
 class PurposeView(BaseModel):
-    """A purpose for which exchanges took place, and the version of the grant that named it."""
+    """A purpose for which exchanges took place, and the grant version that specified it."""
 
     version: int
     purpose: str
     legal_basis: str
 
 
-class UseView(BaseModel):
-    """The use of one grant in a period. codes: denied and failed requests by code. Requests under
-    grants that do not exist are one line for each provider, without the other names."""
+class GrantUsageView(BaseModel):
+    """The usage of one grant in a period.
+
+    Requests under nonexistent grants are combined into one item per provider, with the other names
+    empty.
+
+    Attributes:
+        codes: Denied and failed requests by error code.
+    """
 
     grant_id: str
     consumer: str
     provider: str
     dataset: str
     purposes: list[PurposeView]
-    tally: TallyView
+    counts: UsageCounts
     codes: dict[str, int]
 
 
-class UsesView(BaseModel):
-    """Uses of grants, as of the last counted block."""
+class UsageSummary(BaseModel):
+    """Usage by grant, as of the last processed block."""
 
     height: int
     time_ms: int
-    uses: list[UseView]
+    grants: list[GrantUsageView]
 
 
-class MomentView(BaseModel):
-    """The counts of one minute or local day. start_ms: its beginning."""
+class UsageInterval(BaseModel):
+    """The counts for the minute or local day that begins at `start_ms`."""
 
     start_ms: int
-    tally: TallyView
+    counts: UsageCounts
 
 
-@router.get("/uses")
-def show_uses(
-    service: ServiceDep,
+@router.get("/summary")
+def get_usage_summary(
+    department: DepartmentDep,
     _: Reader,
     from_ms: FromQuery = ALWAYS[0],
     to_ms: ToQuery = ALWAYS[1],
     provider: Annotated[Name | None, Query()] = None,
     consumer: Annotated[Name | None, Query()] = None,
-) -> UsesView:
-    """Show who read what in a period, how much, and for which purpose.
+) -> UsageSummary:
+    """Get who accessed which datasets in a period, how much, and for which purposes.
 
-    A period that begins in the last two days has whole minutes, any other has whole days.
+    The resolution is one minute if the period starts within the last two days, and otherwise one
+    day.
     """
-    tallies = _tallies(service, from_ms, to_ms, provider, consumer)
-    reached = tallies.reached()
-    uses = tallies.uses(from_ms, to_ms, provider=provider, consumer=consumer)
-    return UsesView(
-        height=reached.height, time_ms=reached.time_ms, uses=[_use_view(use) for use in uses]
+    stats = _get_stats(department, from_ms, to_ms, provider, consumer)
+    progress = stats.reached()
+    usages = stats.uses(from_ms, to_ms, provider=provider, consumer=consumer)
+    return UsageSummary(
+        height=progress.height,
+        time_ms=progress.time_ms,
+        grants=[_grant_usage_view(usage) for usage in usages],
     )
 
 
-@router.get("/course")
-def show_course(
-    service: ServiceDep,
+@router.get("/timeseries")
+def get_usage_timeseries(
+    department: DepartmentDep,
     _: Reader,
     from_ms: FromQuery = ALWAYS[0],
     to_ms: ToQuery = ALWAYS[1],
     provider: Annotated[Name | None, Query()] = None,
     consumer: Annotated[Name | None, Query()] = None,
-) -> list[MomentView]:
-    """Show the counts minute by minute, or day by day if the period begins before the last two
-    days. Those without any are left out."""
-    tallies = _tallies(service, from_ms, to_ms, provider, consumer)
+) -> list[UsageInterval]:
+    """Get the counts per minute, or per day if the period starts more than two days ago.
+
+    Intervals without activity are omitted.
+    """
+    stats = _get_stats(department, from_ms, to_ms, provider, consumer)
     return [
-        _moment_view(each)
-        for each in tallies.course(from_ms, to_ms, provider=provider, consumer=consumer)
+        _interval_view(each)
+        for each in stats.course(from_ms, to_ms, provider=provider, consumer=consumer)
     ]
 
 
-def _tallies(service: Department, from_ms: int, to_ms: int, *names: str | None) -> UsageStats:
-    """Return the node's tallies. Raises Problem if the question has no answer."""
+def _get_stats(department: Department, from_ms: int, to_ms: int, *names: str | None) -> UsageStats:
+    """Validate the query parameters, and return the node's usage statistics."""
     if from_ms > to_ms:
         raise Problem("invalid-request", "from_ms is after to_ms")
-    check_departments(service.node.view(), *names)
-    if service.tallies is None:
-        raise StatsNotReady("this node does not count who reads data")
-    return service.tallies
+    check_departments(department.node.view(), *names)
+    if department.usage_stats is None:
+        raise StatsNotReady("usage statistics are disabled on this node")
+    return department.usage_stats
 
 
-def _use_view(use: Use) -> UseView:
+def _grant_usage_view(usage: Use) -> GrantUsageView:
     purposes = [
         PurposeView(version=each.version, purpose=each.purpose, legal_basis=each.legal_basis)
-        for each in use.purposes
+        for each in usage.purposes
     ]
-    names = use.line._asdict()
-    return UseView(**names, purposes=purposes, tally=_tally_view(use.tally), codes=dict(use.codes))
+    names = usage.line._asdict()
+    return GrantUsageView(
+        **names, purposes=purposes, counts=_counts_view(usage.tally), codes=dict(usage.codes)
+    )
 
 
-def _moment_view(moment: UsageAt) -> MomentView:
-    return MomentView(start_ms=moment.start_ms, tally=_tally_view(moment.tally))
+def _interval_view(interval: UsageAt) -> UsageInterval:
+    return UsageInterval(start_ms=interval.start_ms, counts=_counts_view(interval.tally))
 
 
-def _tally_view(tally: Usage) -> TallyView:
-    counts = dict(zip(COUNTS, tally.values(), strict=True))
-    means = {name: getattr(tally, name) for name in ("mean_receipt_ms", "mean_acknowledge_ms")}
-    return TallyView.model_validate(counts | means)
+def _counts_view(usage: Usage) -> UsageCounts:
+    return UsageCounts(
+        exchanges=usage.exchanges,
+        rows=usage.rows,
+        size_bytes=usage.size_bytes,
+        subjects=usage.people,
+        subjects_max=usage.people_most,
+        acknowledged=usage.acknowledged,
+        voided=usage.voided,
+        denied=usage.denied,
+        failed=usage.failed,
+        fields=usage.fields,
+        mean_receipt_ms=usage.mean_receipt_ms,
+        mean_acknowledge_ms=usage.mean_acknowledge_ms,
+    )

@@ -1,4 +1,4 @@
-"""JSON models of the consortium's routes: actions, proposals and members."""
+"""Schemas of the consortium routes: actions, proposals and members."""
 
 from typing import Annotated, Any, Literal
 
@@ -12,7 +12,7 @@ FileText = Annotated[str, Field(max_length=GENESIS_FILE_BYTES_MAX)]
 
 
 class EnrolmentJson(Model):
-    """The content of an enrolment file that `concordat-node init` made."""
+    """The content of an enrolment file created by `concordat-node init`."""
 
     concordat: Literal["enrolment/1"]
     fingerprint: FileText
@@ -21,49 +21,49 @@ class EnrolmentJson(Model):
 
 
 class AdmitDepartmentJson(Model):
-    """Admission of a new department, with the nodes and keys of its enrolment."""
+    """Admits a new department, with the nodes and keys in its enrolment."""
 
     action: Literal["admit-department"]
     enrolment: EnrolmentJson
 
 
 class SuspendDepartmentJson(Model):
-    """Suspension of a department: it may no longer decide, request, release or receive."""
+    """Suspends a department, which may then no longer vote, request, release or receive data."""
 
     action: Literal["suspend-department"]
     department: Name
 
 
 class ResumeDepartmentJson(Model):
-    """End of a department's suspension."""
+    """Lifts a department's suspension."""
 
     action: Literal["resume-department"]
     department: Name
 
 
 class RetireDepartmentJson(Model):
-    """Removal of a department and its nodes for good."""
+    """Permanently removes a department and its nodes."""
 
     action: Literal["retire-department"]
     department: Name
 
 
 class AdmitNodeJson(Model):
-    """Admission of another node of a member, as a learner."""
+    """Admits an additional node of a member, as a learner."""
 
     action: Literal["admit-node"]
     enrolment: EnrolmentJson
 
 
 class RetireNodeJson(Model):
-    """Removal of a node for good."""
+    """Permanently removes a node."""
 
     action: Literal["retire-node"]
     node_id: Hex32
 
 
 class ReplaceNodeJson(Model):
-    """Replacement of a node by another one of its department. votes: whether that one votes."""
+    """Replaces a node with another of the same department. `votes` makes the new node a voter."""
 
     action: Literal["replace-node"]
     node_id: Hex32
@@ -72,7 +72,12 @@ class ReplaceNodeJson(Model):
 
 
 class ChangeVotersJson(Model):
-    """Change of voters. joining: learners that will vote. leaving: voters that become learners."""
+    """Changes the set of voters.
+
+    Attributes:
+        joining: Learners that become voters.
+        leaving: Voters that become learners.
+    """
 
     action: Literal["change-voters"]
     joining: list[Hex32] = Field(default_factory=list, max_length=64)
@@ -80,14 +85,14 @@ class ChangeVotersJson(Model):
 
 
 class RevokeKeyJson(Model):
-    """Revocation of a record key of any department."""
+    """Revokes a record key of any department."""
 
     action: Literal["revoke-key"]
     key: Hex32
 
 
 class ChangeSettingJson(Model):
-    """Change of a setting of the consortium."""
+    """Changes a consortium setting."""
 
     action: Literal["change-setting"]
     name: Name
@@ -95,7 +100,7 @@ class ChangeSettingJson(Model):
 
 
 class AdoptDocumentJson(Model):
-    """Adoption of the last document of this kind that a department published."""
+    """Adopts the latest document of this kind that a department has published."""
 
     action: Literal["adopt-document"]
     kind: Literal["calendar", "vocabulary"]
@@ -103,36 +108,40 @@ class AdoptDocumentJson(Model):
     document: Hex32
 
 
-class RaiseRulesJson(Model):
-    """Decision that later rules come into force. number: one more than the setting `rules`.
+class UpgradeRulesJson(Model):
+    """Upgrades the ledger to the next rules version.
 
-    calls_off: decide that these rules, which wait, do not come into force.
+    Attributes:
+        number: The setting `rules` plus one.
+        cancel: Cancel the pending upgrade to this version instead.
     """
 
-    action: Literal["raise-rules"]
+    action: Literal["upgrade-rules"]
     number: int = Field(ge=1, lt=2**32)
-    calls_off: bool = False
+    cancel: bool = False
 
 
 class PortalJson(Model):
-    """A department's portal. client_id: its name at the issuer."""
+    """A department's portal. `client_id` is its OpenID Connect client ID at the issuer."""
 
     department: Name
     client_id: str = Field(min_length=1, max_length=200)
 
 
 class JwkSetJson(Model):
-    """A set of public keys (RFC 7517), as the issuer's `jwks_uri` answers."""
+    """A JSON Web Key Set (RFC 7517), as served at the issuer's `jwks_uri`."""
 
     keys: list[dict[str, Any]] = Field(min_length=1, max_length=64)
 
 
 class IssuerJson(Model):
-    """A sign-in issuer.
+    """An issuer of ID tokens.
 
-    keys: for ES256, EdDSA, PS256 or RS256; those for encryption are left out. person_claim: has the
-    person's identifier. represented_claim, represented_until_claim: have the identifier of the
-    person whom she represents, and until when she does, in seconds since 1970.
+    Attributes:
+        keys: Signing keys for ES256, EdDSA, PS256 or RS256. Encryption keys are ignored.
+        person_claim: The claim with the person's identifier.
+        represented_claim: The claim with the identifier of a person whom the user represents.
+        represented_until_claim: The claim with the end of that representation, in Unix seconds.
     """
 
     url: str = Field(max_length=200, pattern="^https://[!-~]+$", examples=["https://id.example"])
@@ -143,21 +152,21 @@ class IssuerJson(Model):
     portals: list[PortalJson] = Field(min_length=1, max_length=PORTALS_MAX)
 
 
-class NameIssuerJson(Model):
-    """Naming of an issuer that signs people in, or replacement of the one with its address."""
+class AddIssuerJson(Model):
+    """Adds an issuer of ID tokens, or replaces the one with the same URL."""
 
-    action: Literal["name-issuer"]
+    action: Literal["add-issuer"]
     issuer: IssuerJson
 
 
-class EndIssuerJson(Model):
-    """End of an issuer that signs people in."""
+class RemoveIssuerJson(Model):
+    """Removes an issuer of ID tokens."""
 
-    action: Literal["end-issuer"]
+    action: Literal["remove-issuer"]
     url: str = Field(max_length=200)
 
 
-ActionWanted = Annotated[
+ActionJson = Annotated[
     AdmitDepartmentJson
     | SuspendDepartmentJson
     | ResumeDepartmentJson
@@ -169,17 +178,17 @@ ActionWanted = Annotated[
     | RevokeKeyJson
     | ChangeSettingJson
     | AdoptDocumentJson
-    | RaiseRulesJson
-    | NameIssuerJson
-    | EndIssuerJson,
+    | UpgradeRulesJson
+    | AddIssuerJson
+    | RemoveIssuerJson,
     Field(discriminator="action"),
 ]
 
 
 class ProposalBody(Model):
-    """A proposal to make, with its reason. It is also this department's approval."""
+    """A new proposal and its reason. It also counts as this department's approval."""
 
-    action: ActionWanted
+    action: ActionJson
     reason: Reason
 
 
@@ -190,7 +199,7 @@ class VoteBody(Model):
 
 
 class RecordKeyBody(Model):
-    """A record key of this department. signature: by that key itself, in hexadecimal."""
+    """A record key of this department. `signature` is made with that key, in hexadecimal."""
 
     key: Hex32
     holder: str = Field(min_length=1, max_length=200)
@@ -200,17 +209,20 @@ class RecordKeyBody(Model):
 class AddKeyBody(RecordKeyBody):
     """A record key to add to this department.
 
-    host: the department whose node has it and serves this one with it; null if this one keeps it.
+    Attributes:
+        host: The department whose node holds the key and uses it to host this department. Null if
+            this department holds the key itself.
     """
 
     host: Name | None = None
 
 
 class KeyRecoveryBody(RecordKeyBody):
-    """A record key that replaces all others of a department, whose keys are lost or stolen.
+    """A record key that replaces all lost or stolen keys of a department.
 
-    signed_ms: Unix time of the signatures. recovery_signature: by the department's recovery key, in
-    hexadecimal.
+    Attributes:
+        signed_ms: Unix time of the signatures.
+        recovery_signature: Made with the department's recovery key, in hexadecimal.
     """
 
     department: Name
@@ -219,7 +231,7 @@ class KeyRecoveryBody(RecordKeyBody):
 
 
 class BallotView(BaseModel):
-    """A department's newest ballot. counts: whether the department is active now."""
+    """A department's latest ballot. `counts` is true if the department is currently active."""
 
     department: str
     approves: bool
@@ -227,10 +239,12 @@ class BallotView(BaseModel):
 
 
 class ProposalView(BaseModel):
-    """A proposal as the ledger has it.
+    """A proposal on the ledger.
 
-    status: open, expired, decided, rejected or withdrawn. needed: approvals that decide it.
-    departments: number of departments that are active now.
+    Attributes:
+        status: open, expired, decided, rejected or withdrawn.
+        needed: Number of approvals required.
+        departments: Number of currently active departments.
     """
 
     proposal_id: Hex32
@@ -249,16 +263,18 @@ class ProposalView(BaseModel):
 
 
 class ProposalPage(BaseModel):
-    """A page. next: the cursor of the next one, null at the end."""
+    """A page of proposals. `next` is the cursor of the next page, or null on the last."""
 
     items: list[ProposalView]
     next: str | None
 
 
 class NodeView(BaseModel):
-    """A node. role: voter, joining (votes once the change is complete), leaving or learner.
+    """A node of a member.
 
-    rules: the newest rules that its software knows.
+    Attributes:
+        role: voter, joining (a voter once the change completes), leaving or learner.
+        rules: The latest rules version that its software supports.
     """
 
     node_id: Hex32
@@ -269,17 +285,19 @@ class NodeView(BaseModel):
 
 
 class HostView(BaseModel):
-    """The host of a department. key: the department's record key in the host's hands."""
+    """A department's host. `key` is the hosted department's record key, which the host holds."""
 
     department: str
     key: Hex32
 
 
 class MemberView(BaseModel):
-    """A department of the consortium. status: active, suspended or retired.
+    """A department in the consortium.
 
-    recovery_key: adds a record key when all are lost; null if it has none. host: the department
-    whose node serves this one; null if its own nodes do.
+    Attributes:
+        status: active, suspended or retired.
+        recovery_key: Can add a record key when all are lost. Null if there is none.
+        host: The department that hosts this one. Null if it runs its own nodes.
     """
 
     department: str
@@ -292,9 +310,10 @@ class MemberView(BaseModel):
 
 
 class NextRulesView(BaseModel):
-    """Rules that are decided and not in force yet. earliest_ms: the end of the notice period.
+    """A rules upgrade that is approved but not yet in force.
 
-    They also wait until enough voters for a certificate know them.
+    It takes effect after `earliest_ms`, the end of the notice period, once enough voters for a
+    certificate support it.
     """
 
     number: int
@@ -302,10 +321,13 @@ class NextRulesView(BaseModel):
 
 
 class Consortium(BaseModel):
-    """The members and settings of the consortium. The setting `rules` is the number in force.
+    """The consortium's members and settings. The setting `rules` is the current rules version.
 
-    voters, incoming: the sets in force; the second is empty unless a change is joint.
-    target_voters: the set that was decided. issuers: as proposals name them.
+    Attributes:
+        voters: The current voters.
+        incoming: The second voter set during joint consensus, otherwise empty.
+        target_voters: The voter set that was approved.
+        issuers: In the same format as in proposals.
     """
 
     ledger_id: Hex32

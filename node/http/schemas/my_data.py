@@ -1,45 +1,61 @@
-"""JSON models of the uses of a person's data."""
+"""Schemas of a data subject's access log."""
 
 from typing import Literal
 
 from pydantic import BaseModel, Field
 
-from contracts.exchanges import SIGN_IN_MAX
+from contracts.exchanges import ID_TOKEN_LENGTH_MAX
 from node.http.schemas.sharing import Model
 
 ENTRIES_MAX = 1_000
-"""Limit of the entries in one answer."""
+"""Maximum entries in one response."""
 
 
 class AccessLogRequest(Model):
-    """A person's question. sign_in: her ID token, for this portal, of the last minutes. since_ms,
-    until_ms: show the uses of this time; null for no end."""
+    """A request for a person's access log.
 
-    sign_in: str = Field(min_length=1, max_length=SIGN_IN_MAX)
+    Attributes:
+        sign_in: The person's ID token, issued for this portal within the last few minutes.
+        since_ms, until_ms: The period to cover. A null `until_ms` means no end.
+    """
+
+    sign_in: str = Field(min_length=1, max_length=ID_TOKEN_LENGTH_MAX)
     since_ms: int = Field(default=0, ge=0, lt=2**53)
     until_ms: int | None = Field(default=None, ge=0, lt=2**53)
 
 
 class PersonView(BaseModel):
-    """The person whose uses are shown. identifiers: today's first, then former ones.
-    represented_until_ms: until when the one who signed in represents her; null if it is she."""
+    """The data subject.
+
+    Attributes:
+        identifiers: The current identifier first, then former ones.
+        represented_until_ms: Until when the signed-in user represents this person. Null if they are
+            the same person.
+    """
 
     identifiers: list[str]
     represented_until_ms: int | None
 
 
-class ListView(BaseModel):
-    """All items that an index has at one key, joined, if it has any. siblings, other: the path from
-    the index's root. All in base64."""
+class ProvenListView(BaseModel):
+    """The list that an index stores under one key, with its proof. All values are Base64.
+
+    Attributes:
+        items: The concatenated items, if any.
+        siblings, other: The Merkle path from the index root.
+    """
 
     items: str
     siblings: str
     other: dict[str, str] | None
 
 
-class PersonsListView(ListView):
-    """All uses of the person's data under one grant, in one epoch of its tags. tag_proof: shows her
-    tag, base64."""
+class SubjectListView(ProvenListView):
+    """All accesses to the person's data under one grant, in one tag epoch.
+
+    Attributes:
+        tag_proof: Proves the person's subject tag. Base64.
+    """
 
     identifier: str
     grant_id: str
@@ -48,29 +64,39 @@ class PersonsListView(ListView):
 
 
 class IndexView(BaseModel):
-    """A department's index of uses. until_ms: it has all uses before. unopened: receipts of which
-    the department cannot show whom they are about. confirmed_by, disputed_by: departments that
-    counted it again. covered: its grants. people: what it has on the person under each of them."""
+    """A department's usage index.
+
+    Attributes:
+        until_ms: The index covers all accesses before this time.
+        unopened: Receipts for which the department cannot show the data subjects.
+        confirmed_by, disputed_by: Departments that recounted the index.
+        covered: The grants in the index.
+        people: The person's accesses under each of these grants.
+    """
 
     until_ms: int
     unopened: int
     confirmed_by: list[str]
     disputed_by: list[str]
-    covered: ListView
-    people: list[PersonsListView]
+    covered: ProvenListView
+    people: list[SubjectListView]
 
 
 class MissingView(BaseModel):
-    """The reason why a department's uses are missing, and what to do."""
+    """Why a department's entries are missing, and what to do about it."""
 
     code: str
     detail: str
     remedy: str
 
 
-class OfficeView(BaseModel):
-    """A department that has data about people. index: null if nobody used its data yet, or if
-    `missing` says why it is not shown. With an index, `missing` says why later uses are missing."""
+class ProviderView(BaseModel):
+    """A department that provides personal data.
+
+    Attributes:
+        index: Null if its data was never used, or if `missing` gives a reason.
+        missing: Why the index is absent or, if it is present, why later entries are missing.
+    """
 
     department: str
     title: str
@@ -79,24 +105,27 @@ class OfficeView(BaseModel):
 
 
 class ReceiptView(BaseModel):
-    """A receipt. exchange_id: null if the item is not a valid receipt."""
+    """A receipt. `exchange_id` is null if the item is not a valid receipt."""
 
     record_id: str
     exchange_id: str | None
 
 
-class ListedUseView(BaseModel):
-    """A use of the person's data, or a day's uses for one purpose that are shown together.
+class AccessLogEntry(BaseModel):
+    """One access to the person's data, or one day's folded accesses for the same purpose.
 
-    time_ms: of the last one. kind: `look` if the person, or who represents her, saw such a list.
-    consumer: who used the data. fields: those asked for; null if that is not known. description:
-    the purpose in words. by: `official` or `program`. outcome: `received` or `failed`. by, case and
-    outcome are null if the consumer did not say.
+    Attributes:
+        time_ms: Time of the last access.
+        kind: `lookup` if the person or a representative viewed the access log.
+        consumer: The department that used the data.
+        fields: The requested fields, or null if they are unknown.
+        description: The purpose in plain language.
+        by, case, outcome: Reported by the consumer, and null if it did not respond.
     """
 
     time_ms: int
     count: int
-    kind: Literal["use", "look"]
+    kind: Literal["exchange", "lookup"]
     consumer: str
     consumer_title: str
     provider: str
@@ -108,20 +137,23 @@ class ListedUseView(BaseModel):
     description: str
     legal_basis: str
     legal_reference: str
-    by: Literal["official", "program"] | None
+    by: Literal["official", "application"] | None
     case: str | None
     outcome: Literal["received", "failed"] | None
     grant_id: str
     receipts: list[ReceiptView]
 
 
-class PersonsUsesView(BaseModel):
-    """The uses of a person's data, the newest first. more: there are others in this time; ask for a
-    shorter one. proof: a proof file that shows the roots of all indexes; null if none could be made
-    just now."""
+class AccessLogView(BaseModel):
+    """A person's access log, newest entry first.
+
+    Attributes:
+        has_more: The period has further entries; request a shorter one.
+        proof: A proof file for the roots of all indexes, or null if none could be built in time.
+    """
 
     person: PersonView
-    offices: list[OfficeView]
-    uses: list[ListedUseView]
-    more: bool
+    providers: list[ProviderView]
+    entries: list[AccessLogEntry]
+    has_more: bool
     proof: str | None

@@ -1,39 +1,42 @@
-"""JSON models of requests and answers. Ids and digests are lower-case hexadecimal."""
+"""Schemas for datasets, grants, exchanges, the ledger and node status.
+
+IDs and digests are lower-case hexadecimal.
+"""
 
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from contracts.grants import Disclosure
-from contracts.limits import BYTES_LEAST, ROWS_LEAST
+from contracts.limits import BYTES_MIN, ROWS_MIN
 
-SPELLINGS = {
+PATTERN_DESCRIPTIONS = {
     r"^[0-9a-f]{64}$": "64 lower-case hexadecimal digits",
     r"^[0-9a-f]{128}$": "128 lower-case hexadecimal digits",
-    r"^[0-9a-f]{8,64}$": "an id, or at least the first 8 of its lower-case hexadecimal digits",
+    r"^[0-9a-f]{8,64}$": "an ID, or at least its first 8 lower-case hexadecimal digits",
     r"^[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?$": (
-        "a short name of lower-case letters, digits and hyphens between them, as housing-bureau"
+        "a short name of lower-case letters, digits and inner hyphens, such as housing-bureau"
     ),
     r"^[a-z][a-z0-9-]{0,14}:[A-Za-z][A-Za-z0-9-]{0,47}$": (
-        "a term with its prefix, as dpv:ServiceProvision; GET /v1/vocabulary lists those in force"
+        "a prefixed term, such as dpv:ServiceProvision; GET /v1/vocabulary lists the current ones"
     ),
     r"^[a-z][a-z0-9_]{0,62}$": (
-        "a field's name: a lower-case letter, then lower-case letters, digits and _, as id_number"
+        "a field name: a lower-case letter, then lower-case letters, digits or _, such as id_number"
     ),
-    r"^[0-9]{4}-[0-9]{2}-[0-9]{2}$": "a day, as 2027-01-31",
-    r"^[+-](?:0[0-9]|1[0-4]):[0-5][0-9]$": "an offset from UTC, as +08:00",
-    r"^([0-9a-f]{2}){0,64}$": "what Concordat-Next of the answer before names",
+    r"^[0-9]{4}-[0-9]{2}-[0-9]{2}$": "a date, such as 2027-01-31",
+    r"^[+-](?:0[0-9]|1[0-4]):[0-5][0-9]$": "a UTC offset, such as +08:00",
+    r"^([0-9a-f]{2}){0,64}$": "the Concordat-Next header of the previous response",
     r"^[\x20-\x7e]{1,64}$": "1 to 64 printable ASCII characters",
-    r"^https://[!-~]+$": "an address that begins with https://",
+    r"^https://[!-~]+$": "a URL that begins with https://",
 }
-"""Patterns of texts, each with its explanation for people."""
+"""String patterns, each with a readable description for error messages."""
 
-_HEX32, _HEX64, _SHORT, _NAME, _TERM, _FIELD, _DAY, _OFFSET, *_ = SPELLINGS
+_HEX32, _HEX64, _SHORT, _NAME, _TERM, _FIELD, _DAY, _OFFSET, *_ = PATTERN_DESCRIPTIONS
 
 Hex32 = Annotated[str, Field(pattern=_HEX32)]
 Hex64 = Annotated[str, Field(pattern=_HEX64)]
 ShortId = Annotated[str, Field(pattern=_SHORT)]
-"""An id, or its beginning (`node.http.authorization`)."""
+"""An ID or a prefix of one (`node.http.authorization`)."""
 
 Name = Annotated[str, Field(pattern=_NAME)]
 TermName = Annotated[str, Field(pattern=_TERM)]
@@ -44,26 +47,26 @@ UtcOffset = Annotated[str, Field(pattern=_OFFSET)]
 
 
 UNKNOWN_MAX = 5
-"""Limit of the unknown fields of an object that are reported one by one: each takes time."""
+"""Maximum unknown fields of an object that are reported individually, since each costs time."""
 
 
 class Model(BaseModel):
-    """The base of request models. Refuses unknown fields.
+    """The base class of request schemas. Rejects unknown fields.
 
-    Each text has a limit or a pattern: only then does pydantic refuse half a character, which
-    cannot be encoded.
+    Every string needs a length limit or a pattern. Only then does pydantic reject lone surrogates,
+    which cannot be encoded.
     """
 
     model_config = ConfigDict(extra="forbid", strict=True)
 
     @model_validator(mode="before")
     @classmethod
-    def _refuse_many_unknown(cls, value: Any) -> Any:
+    def _reject_many_unknown(cls, value: Any) -> Any:
         fields = cls.model_fields
         if isinstance(value, dict) and len(value) > len(fields) + UNKNOWN_MAX:
             unknown = [name for name in value if name not in fields]
-            named = ", ".join(str(name)[:64] for name in unknown[:UNKNOWN_MAX])
-            raise ValueError(f"unknown fields: {named} and {len(unknown) - UNKNOWN_MAX} more")
+            listed = ", ".join(str(name)[:64] for name in unknown[:UNKNOWN_MAX])
+            raise ValueError(f"unknown fields: {listed} and {len(unknown) - UNKNOWN_MAX} more")
         return value
 
 
@@ -76,7 +79,7 @@ class DatasetField(Model):
 
 
 class DatasetBody(Model):
-    """A dataset to publish, or to change."""
+    """A dataset to publish or change."""
 
     name: Name
     title: str = Field(min_length=1, max_length=200)
@@ -88,21 +91,28 @@ class DatasetBody(Model):
     authoritative: bool = False
     co_approvers: list[Name] = Field(default_factory=list, max_length=8)
     derived_from: list[Hex32] = Field(default_factory=list, max_length=2)
-    carried: Literal["nodes", "elsewhere"] = "nodes"
+    delivery: Literal["nodes", "external"] = "nodes"
 
 
-class SourceProposal(BaseModel):
-    """A draft of a dataset, made from its source. offer: the body of `POST /v1/datasets`, with null
-    where a person has to decide. columns: additions to the source's configuration, by field.
-    left_out: columns that no field can deliver."""
+class DatasetDraft(BaseModel):
+    """A dataset definition drafted from its source.
+
+    Attributes:
+        offer: A body for `POST /v1/datasets`, with null wherever the steward has to decide.
+        columns: Additions to the source's configuration, by field.
+        skipped_columns: Columns that cannot be mapped to a field.
+    """
 
     offer: dict[str, Any]
     columns: dict[str, str]
-    left_out: list[str]
+    skipped_columns: list[str]
 
 
 class CalendarBody(Model):
-    """A calendar to publish. weekend: ISO weekdays. Days are YYYY-MM-DD. All lists are sorted."""
+    """A calendar to publish.
+
+    `weekend` has ISO weekdays, dates are YYYY-MM-DD, and lists are sorted.
+    """
 
     title: str = Field(min_length=1, max_length=200)
     utc_offset: UtcOffset
@@ -112,7 +122,7 @@ class CalendarBody(Model):
 
 
 class TermBody(Model):
-    """A term of a vocabulary. broader: the term of the same list that it narrows."""
+    """A vocabulary term. `broader` is its parent term in the same list."""
 
     name: TermName
     broader: TermName | None = None
@@ -128,14 +138,14 @@ class VocabularyBody(Model):
 
 
 class GrantRate(Model):
-    """A limit of the exchanges in each time window."""
+    """A rate limit: the maximum exchanges per time window."""
 
     exchanges: int = Field(ge=1, le=10_000_000)
     window_ms: int = Field(ge=1_000, le=31 * 86_400_000)
 
 
 class GrantHours(Model):
-    """The part of the local day in which exchanges may take place. It may include midnight."""
+    """The local hours during which exchanges are allowed. They may span midnight."""
 
     from_minute: int = Field(ge=0, lt=1_440)
     until_minute: int = Field(ge=1, le=1_440)
@@ -143,9 +153,9 @@ class GrantHours(Model):
 
 
 class GrantLimits(Model):
-    """Limits of a grant while one version of it is in force. 0 or null: no limit.
+    """The limits of one version of a grant. 0 or null means unlimited.
 
-    Receipts round rows and bytes up. So a limit below one exchange's rounded amount is refused.
+    Receipts round rows and bytes up, so a limit below the rounded size of one exchange is rejected.
     """
 
     exchanges_max: int = Field(0, ge=0, lt=2**63)
@@ -157,20 +167,26 @@ class GrantLimits(Model):
     subjects_named: bool = False
 
     @model_validator(mode="after")
-    def _allow_an_exchange(self) -> Self:
-        for name, least in (("rows_max", ROWS_LEAST), ("size_bytes_max", BYTES_LEAST)):
-            if 0 < getattr(self, name) < least:
-                raise ValueError(f"{name} allows no exchange: each counts {least} at least")
+    def _check_allows_an_exchange(self) -> Self:
+        for name, minimum in (("rows_max", ROWS_MIN), ("size_bytes_max", BYTES_MIN)):
+            if 0 < getattr(self, name) < minimum:
+                raise ValueError(
+                    f"{name} allows no exchange, because each counts as at least {minimum}"
+                )
         return self
 
 
 class GrantRequestBody(Model):
-    """A grant to request, or another version of one. purpose, legal_basis: terms of the vocabulary,
-    which this node checks first. description, legal_reference: in words.
+    """A request for a grant, or for a new version of one.
 
-    valid_from_ms: null for now. valid_for_ms: instead of valid_until_ms, null for 365 days.
-    disclosure: what the persons whom the data is about see: `open` each exchange, `folded` one line
-    a day, `deferred` nothing before deferred_until_ms. Null for `open`, or as the grant has it.
+    Attributes:
+        purpose, legal_basis: Vocabulary terms, which this node validates first.
+        description, legal_reference: Free text.
+        valid_from_ms: Null means now.
+        valid_for_ms: An alternative to `valid_until_ms`. The default is 365 days.
+        disclosure: What data subjects see: each exchange (`open`), one entry per day (`folded`), or
+            nothing before `deferred_until_ms` (`deferred`). Null means `open`, or unchanged in an
+            amendment.
     """
 
     provider: Name
@@ -189,18 +205,23 @@ class GrantRequestBody(Model):
     deferred_until_ms: int = Field(0, ge=0, lt=2**63)
 
     @model_validator(mode="after")
-    def _end_once(self) -> Self:
+    def _check_periods(self) -> Self:
         if self.valid_until_ms is not None and self.valid_for_ms is not None:
-            raise ValueError("valid_until_ms and valid_for_ms exclude each other")
+            raise ValueError("valid_until_ms and valid_for_ms are mutually exclusive")
         if self.deferred_until_ms and self.disclosure != "deferred":
             raise ValueError('deferred_until_ms needs "disclosure": "deferred"')
         return self
 
 
-class GrantPart(Model):
-    """The part of a waiting version to approve. A missing member stays as requested, also within
-    `limits`. fields: some of the requested ones. valid_until_ms: not after the requested end.
-    onward: false, to forbid that the consumer shares further.
+class PartialApprovalBody(Model):
+    """A partial approval of a pending version.
+
+    Omitted values stay as requested, including those within `limits`.
+
+    Attributes:
+        fields: A subset of the requested fields.
+        valid_until_ms: No later than the requested end.
+        onward: False forbids onward sharing by the consumer.
     """
 
     fields: list[FieldName] | None = Field(None, min_length=1, max_length=256)
@@ -210,7 +231,7 @@ class GrantPart(Model):
 
 
 class EmergencyBody(GrantRequestBody):
-    """An emergency grant to declare. situation: what happened."""
+    """An emergency grant to declare. `situation` describes what happened."""
 
     situation: Reason
 
@@ -223,22 +244,27 @@ class EmergencyVerdict(Model):
 
 
 class Decision(Model):
-    """The reason for a decision, or the text of a question or an answer."""
+    """The reason for a decision, or the text of a question or reply."""
 
     reason: Reason
 
 
-class NewDeferral(Model):
-    """Another end of a grant's deferral. until_ms: still to come."""
+class DeferralBody(Model):
+    """A new end for a grant's deferral. `until_ms` must be in the future."""
 
     until_ms: int = Field(ge=0, lt=2**63)
     reason: Reason
 
 
 class ExchangeRequestBody(Model):
-    """A request for data under a grant. grant_id: the id or its unambiguous beginning. fields: null
-    for all granted ones. query: see docs/reference/http-api.md. actor: pseudonym of the official or
-    service that acts, null for the app itself."""
+    """A request for data under a grant.
+
+    Attributes:
+        grant_id: The ID, or an unambiguous prefix.
+        query: See docs/reference/http-api.md.
+        fields: Null means all granted fields.
+        actor: Pseudonym of the acting official or system. Null means the application itself.
+    """
 
     grant_id: ShortId
     purpose: TermName
@@ -249,7 +275,7 @@ class ExchangeRequestBody(Model):
 
 
 class WriteResult(BaseModel):
-    """The place of a record on the ledger. certified: whether enough voters signed its block."""
+    """A record's location on the ledger. `certified` is true if enough voters signed its block."""
 
     record_id: Hex32
     height: int
@@ -258,7 +284,7 @@ class WriteResult(BaseModel):
 
 
 class DryRunResult(BaseModel):
-    """The answer to `dry_run=true`."""
+    """The response to `dry_run=true`."""
 
     allowed: bool
     code: str | None = None
@@ -267,20 +293,23 @@ class DryRunResult(BaseModel):
 
 
 class PublishResult(WriteResult):
-    """The place of a dataset's record. warnings: fields that its source cannot deliver as
-    described, each with the reason."""
+    """The location of a dataset's record.
+
+    Attributes:
+        warnings: The fields that the source cannot supply as described, each with the reason.
+    """
 
     warnings: list[str]
 
 
-class OfferVerdict(DryRunResult):
-    """The answer to `dry_run=true` for a dataset. warnings: as in `PublishResult`."""
+class PublishDryRunResult(DryRunResult):
+    """The response to `dry_run=true` for a dataset. `warnings` is as in `PublishResult`."""
 
     warnings: list[str]
 
 
 class DatasetView(BaseModel):
-    """A dataset as the ledger has it."""
+    """A dataset on the ledger."""
 
     publisher: str
     name: str
@@ -296,11 +325,11 @@ class DatasetView(BaseModel):
     changed_height: int
     co_approvers: list[str]
     derived_from: list[Hex32]
-    carried: str
+    delivery: str
 
 
-class ActView(BaseModel):
-    """A department's act, with its place and time."""
+class GrantEventView(BaseModel):
+    """Who took an action on a grant, in which block, and when."""
 
     height: int
     time_ms: int
@@ -309,9 +338,12 @@ class ActView(BaseModel):
 
 
 class PendingView(BaseModel):
-    """A version of a grant that waits for a decision. allowed: as much of the request as all
-    approvals so far allow, null for the whole. due_ms: the deciders' deadline, null while they wait
-    for the consumer."""
+    """A grant version that awaits a decision.
+
+    Attributes:
+        allowed: The part of the request that all approvals so far allow. Null means all of it.
+        due_ms: The approvers' deadline. Null while they are waiting for the consumer.
+    """
 
     version: int
     request: dict[str, Any]
@@ -320,7 +352,7 @@ class PendingView(BaseModel):
     sharing: str
     deciders: list[str]
     approved_by: list[str]
-    asked: ActView
+    requested: GrantEventView
     due_ms: int | None
     overdue: bool
 
@@ -329,16 +361,20 @@ class EmergencyView(BaseModel):
     """The emergency behind a grant, and its review."""
 
     situation: str
-    confirmed: ActView | None
+    confirmed: GrantEventView | None
     review_due_ms: int
     verdict: str | None
     findings: str | None
-    reviewed: ActView | None
+    reviewed: GrantEventView | None
 
 
 class NextActionView(BaseModel):
-    """The departments that a grant waits for, and their task. due_ms: their deadline, null if there
-    is none. overdue: whether it has passed."""
+    """The next action that a grant awaits, and the departments that have to take it.
+
+    Attributes:
+        due_ms: Their deadline, or null if there is none.
+        overdue: Whether the deadline has passed.
+    """
 
     departments: list[str]
     action: Literal["decide", "answer", "confirm", "review"]
@@ -347,13 +383,16 @@ class NextActionView(BaseModel):
 
 
 class GrantView(BaseModel):
-    """A grant as the ledger has it: the version in force, and the one that waits.
+    """A grant on the ledger: its current version, and any pending one.
 
-    lets_through: whether an exchange could take place now. overdue: whether its deciders are late.
-    turn: the departments that it waits for, null if none. wanted: the request as its consumer made
-    it, if less is in force because the deciders approved a part; else null. deferred_until_ms: 0 if
-    the persons whom the data is about see its exchanges at once. suspended_by: the departments that
-    suspended it; each of them has to resume it.
+    Attributes:
+        deferred_until_ms: 0 if data subjects see its exchanges immediately.
+        original_request: The consumer's request if only part of it was approved, otherwise null.
+        allows_exchange: Whether an exchange is possible now.
+        denial_code: If not, the error code that an exchange would get.
+        suspended_by: The departments that suspended it. Each of them has to resume it.
+        next_action: Null if the grant awaits no action.
+        overdue: Whether the decision on the pending version is overdue.
     """
 
     grant_id: Hex32
@@ -372,17 +411,17 @@ class GrantView(BaseModel):
     onward: bool
     disclosure: Disclosure
     deferred_until_ms: int
-    wanted: dict[str, Any] | None
+    original_request: dict[str, Any] | None
     co_approvers: list[str]
     status: str
     reason: str
-    lets_through: bool
-    why_not: str | None
-    requested: ActView
-    decided: ActView
+    allows_exchange: bool
+    denial_code: str | None
+    requested: GrantEventView
+    decided: GrantEventView
     suspended_by: list[str]
     pending: PendingView | None
-    turn: NextActionView | None
+    next_action: NextActionView | None
     overdue: bool
     emergency: EmergencyView | None
     exchanges: int
@@ -394,10 +433,14 @@ class GrantView(BaseModel):
 
 
 class ExchangeResult(BaseModel):
-    """Checked data, and the place of its receipt. next: `start` of the next rows of a large result,
-    under the same receipt. next_offset: `offset` of the next window, which is an exchange of its
-    own. response_blinding: opens the receipt's commitment to the rows. request_blinding: opens its
-    commitment to the fields and the query."""
+    """Verified data, and the location of its receipt.
+
+    Attributes:
+        next: `start` for the next page of a large result, under the same receipt.
+        next_offset: `offset` of the next query window, which is a separate exchange.
+        response_blinding: Opens the receipt's commitment to the rows.
+        request_blinding: Opens its commitment to the fields and the query.
+    """
 
     exchange_id: Hex32
     fields: list[str]
@@ -412,7 +455,7 @@ class ExchangeResult(BaseModel):
 
 
 class ExchangeFailure(BaseModel):
-    """The reason why no data came. code: see docs/reference/errors.md."""
+    """Why an exchange returned no data. See docs/reference/errors.md for `code`."""
 
     code: str
     detail: str
@@ -420,10 +463,15 @@ class ExchangeFailure(BaseModel):
 
 
 class ExchangeSummary(BaseModel):
-    """An exchange that this node requested. receipt_record: null if it was refused without a
-    receipt. height: of the receipt, else 0. time_ms: of the receipt's record, else of the request.
-    blindings: open the receipt's commitments to request, response, case and actor.
-    failure: null if the data came."""
+    """An exchange that this node requested.
+
+    Attributes:
+        receipt_record: Null if the exchange was denied without a receipt.
+        height: The receipt's block, or 0.
+        time_ms: Time of the receipt's record, or else of the request.
+        blindings: Open the receipt's commitments to the request, response, case and actor.
+        failure: Null if the data was received.
+    """
 
     exchange_id: Hex32
     grant_id: Hex32
@@ -439,15 +487,15 @@ class ExchangeSummary(BaseModel):
     failure: ExchangeFailure | None = None
 
 
-class AskedPage(BaseModel):
-    """A page. next: the cursor of the next one, null at the end."""
+class ExchangePage(BaseModel):
+    """A page of exchanges. `next` is the cursor of the next page, or null on the last."""
 
     items: list[ExchangeSummary]
     next: str | None
 
 
 class RecordView(BaseModel):
-    """A record on the ledger. raw: its bytes in base64, as `POST /v1/records` takes them."""
+    """A record on the ledger. `raw` is the Base64 of the bytes that `POST /v1/records` accepts."""
 
     record_id: Hex32
     leaf_index: int
@@ -464,7 +512,7 @@ class RecordView(BaseModel):
 
 
 class InclusionView(BaseModel):
-    """An inclusion proof of a leaf. hashes: sibling hashes in base64, from the leaf upwards."""
+    """An inclusion proof for a leaf. `hashes` are the siblings in Base64, from the leaf upwards."""
 
     leaf_index: int
     tree_size: int
@@ -472,7 +520,7 @@ class InclusionView(BaseModel):
 
 
 class ConsistencyView(BaseModel):
-    """A consistency proof between two sizes of the tree. hashes: in base64, lowest first."""
+    """A consistency proof between two tree sizes. `hashes` are in Base64, lowest first."""
 
     old_size: int
     new_size: int
@@ -494,40 +542,47 @@ class BlockView(BaseModel):
 
 
 class DatasetPage(BaseModel):
-    """A page. next: the cursor of the next one, null at the end."""
+    """A page of datasets. `next` is the cursor of the next page, or null on the last."""
 
     items: list[DatasetView]
     next: str | None
 
 
 class GrantPage(BaseModel):
-    """A page. next: the cursor of the next one, null at the end."""
+    """A page of grants. `next` is the cursor of the next page, or null on the last."""
 
     items: list[GrantView]
     next: str | None
 
 
 class RecordPage(BaseModel):
-    """A page. next: the cursor of the next one, null at the end."""
+    """A page of records. `next` is the cursor of the next page, or null on the last."""
 
     items: list[RecordView]
     next: str | None
 
 
 class Readiness(BaseModel):
-    """The readiness of a node: it takes part and knows a leader. healthy: no check has failed.
-    waits_for: an obstacle, or null."""
+    """The result of a readiness check.
+
+    Attributes:
+        ready: The node is participating and knows a leader.
+        healthy: No health check has failed.
+        not_ready_reason: Null if the node is ready.
+    """
 
     ready: bool
     healthy: bool
-    standing: str
-    waits_for: str | None
+    replica_status: str
+    not_ready_reason: str | None
 
 
 class NodeStatus(BaseModel):
-    """The state of this node. checks: each with name, state, text and remedy.
+    """The status of this node.
 
-    blocks_missing: number of older blocks that are still to come to a new node.
+    Attributes:
+        checks: Health checks, each with name, state, text and remedy.
+        blocks_missing: Number of older blocks that a new node still has to backfill.
     """
 
     healthy: bool
@@ -536,7 +591,7 @@ class NodeStatus(BaseModel):
     node_id: Hex32
     ledger_id: Hex32
     fingerprint: str
-    standing: str
+    replica_status: str
     role: str
     term: int
     leader: str | None
@@ -550,4 +605,4 @@ class NodeStatus(BaseModel):
     exchanges_in_flight: int
     messages_dropped: int
     alarms: list[str]
-    waits_for: str | None
+    not_ready_reason: str | None

@@ -7,7 +7,7 @@ ACCOUNTABILITY = (
         "a certificate is made of a minority",
         "A5",
         (
-            "node.replica.cosigning:Cosigner._suffice",
+            "node.replica.cosigning:Cosigner._is_quorum",
             "< needed",
             "< needed - 1",
         ),
@@ -16,19 +16,23 @@ ACCOUNTABILITY = (
         "a signature leaves before its block is durable",
         "A6",
         (
-            "node.replica.replica:Replica._hand_over",
-            "self._out.later(ports.Send(peer, part))",
-            "self._out.now(ports.Send(peer, part))",
+            "node.replica.replica:Replica._flush_batch",
+            "self._effects.emit_when_durable(ports.Send(peer, cosignatures))",
+            "self._effects.emit(ports.Send(peer, cosignatures))",
         ),
     ),
     bug(
         "a store that went back is not noticed",
         "A7",
-        ("sim.world:World.key_spent", "self.spent[place] = Standing.BEHIND", "return None"),
         (
-            "node.replica.rollback_guard:at_start",
-            "return Standing.ASKING",
-            "return Standing.GOOD",
+            "sim.world:World.key_spent",
+            "self.spent[place] = ReplicaStatus.ROLLED_BACK",
+            "return None",
+        ),
+        (
+            "node.replica.rollback_guard:initial_status",
+            "return ReplicaStatus.CHECKING",
+            "return ReplicaStatus.ACTIVE",
         ),
         temper="failing disks",
     ),
@@ -47,25 +51,33 @@ ACCOUNTABILITY = (
         "signatures on trees of different sizes are not compared",
         "A2",
         (
-            "audit.evidence.equivocation:_search",
-            "for number, known in enumerate(roots):",
+            "audit.evidence.equivocation:_find_checkpoint_conflict",
+            "for store_index, store_roots in enumerate(roots):",
             "for number, known in ():",
         ),
-        ("audit.evidence.equivocation:_search", "    for path in paths:", "    for path in ():"),
+        (
+            "audit.evidence.equivocation:_find_checkpoint_conflict",
+            "    for path in paths:",
+            "    for path in ():",
+        ),
         situation="uneven fork",
     ),
     bug(
         "a ledger that ends earlier counts as another branch",
         "A3",
-        ("audit.evidence.equivocation:_search", "largest = held[-1]", "largest = ordered[-1]"),
         (
-            "audit.evidence.equivocation:_search",
+            "audit.evidence.equivocation:_find_checkpoint_conflict",
+            "largest = matching[-1]",
+            "largest = ordered[-1]",
+        ),
+        (
+            "audit.evidence.equivocation:_find_checkpoint_conflict",
             "known[size] != _root(each)",
             "known.get(size) != _root(each)",
         ),
-        ("audit.evidence.equivocation:blame", "assert all(", "assert True or all("),
+        ("audit.evidence.equivocation:find_equivocations", "assert all(", "assert True or all("),
         (
-            "audit.evidence.equivocation:_two_checkpoints",
+            "audit.evidence.equivocation:_find_checkpoint_equivocation",
             "path = full_path(",
             "return TwoCheckpoints(one, other, ())\n    path = full_path(",
         ),
@@ -74,8 +86,8 @@ ACCOUNTABILITY = (
         "an auditor looks at proposals alone",
         "A4",
         (
-            "audit.evidence.equivocation:blame",
-            "accused += [two] if two is not None else []",
+            "audit.evidence.equivocation:find_equivocations",
+            "accused += [checkpoint_pair] if checkpoint_pair is not None else []",
             "two = None",
         ),
         mode="byzantine",
@@ -83,7 +95,7 @@ ACCOUNTABILITY = (
     bug(
         "a signature counts whether it fits or not",
         "A5",
-        ("node.replica.cosigning:Cosigner.checked", "if not valid:", "if False:"),
+        ("node.replica.cosigning:Cosigner.on_verified", "if not valid:", "if False:"),
         mode="byzantine",
     ),
     bug(
@@ -100,8 +112,8 @@ ACCOUNTABILITY = (
         "A8",
         (
             "contracts.consortium:department_of_key",
-            "None if known is None or known.revoked_height is not None else",
-            "None if known is None else",
+            "None if key_state is None or key_state.revoked_height is not None else",
+            "None if key_state is None else",
         ),
         temper="changing keys",
     ),
@@ -109,10 +121,10 @@ ACCOUNTABILITY = (
         "a key counts by the time at which its record says that it was made",
         "A8",
         (
-            "contracts.state_machine:BlockExecution._envelope",
+            "contracts.state_machine:BlockExecution._check_envelope",
             "if department_of_key(self._state, header.key) != header.department:",
-            "from contracts.consortium import record_key\n"
-            "        known = record_key(self._state, header.key)\n"
+            "from contracts.consortium import get_record_key\n"
+            "        known = get_record_key(self._state, header.key)\n"
             "        early = header.created_ms < self._time_ms - 1_000\n"
             "        if known is None or (known.revoked_height is not None and not early):",
         ),
@@ -122,7 +134,7 @@ ACCOUNTABILITY = (
         "evidence is kept without what its signatures cover",
         "A9",
         (
-            "node.replica.evidence:_proposal",
+            "node.replica.evidence:_signed_proposal",
             "previous_hash=previous_hash",
             "previous_hash=bytes(32)",
         ),
@@ -132,11 +144,11 @@ ACCOUNTABILITY = (
         "an auditor believes a signature that it has not checked",
         "A10",
         (
-            "audit.evidence.equivocation:blame",
-            "return statement.holds(signatories[statement.node_id], check)",
+            "audit.evidence.equivocation:find_equivocations",
+            "return statement.is_valid(signatories[statement.node_id], check)",
             "return True",
         ),
-        ("audit.evidence.equivocation:blame", "assert all(", "assert True or all("),
+        ("audit.evidence.equivocation:find_equivocations", "assert all(", "assert True or all("),
     ),
     bug(
         "a node ends that is to replace what is committed",

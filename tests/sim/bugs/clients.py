@@ -8,7 +8,7 @@ CLIENTS = (
         "R48",
         (
             "consensus.leader:Leader.begin_reads",
-            "if self._committed_own and",
+            "if self._has_committed_in_term and",
             "if",
         ),
         temper="stale leaders",
@@ -17,7 +17,7 @@ CLIENTS = (
         "a read is confirmed by answers to an older round",
         "R49",
         (
-            "consensus.reads:Confirmations.answered",
+            "consensus.reads:ReadRounds.record_ack",
             "number >= self._round.number",
             "number >= 0",
         ),
@@ -27,8 +27,8 @@ CLIENTS = (
         "a leader confirms reads by itself",
         "R50",
         (
-            "consensus.reads:Confirmations.finish",
-            "not is_quorum(configuration, self._round.answered)",
+            "consensus.reads:ReadRounds.finish",
+            "not is_quorum(configuration, self._round.acks)",
             "False",
         ),
         temper="stale leaders",
@@ -36,13 +36,13 @@ CLIENTS = (
     bug(
         "a read runs before what it must see is executed",
         "R51",
-        ("node.replica.replica:Barriers.release", "if index <= height", "if True"),
+        ("node.replica.replica:ReadBarriers.release", "if index <= height", "if True"),
     ),
     bug(
         "a record is accepted each time it comes",
         "R52",
         (
-            "contracts.state_machine:BlockExecution._envelope",
+            "contracts.state_machine:BlockExecution._check_envelope",
             "if nonce in self._nonces or self._nonce_used(*nonce):",
             "if False:",
         ),
@@ -52,11 +52,11 @@ CLIENTS = (
             "",
         ),
         (
-            "contracts.state_machine:BlockExecution.judge",
-            "        if refusal is not None:\n            self._state.drop()",
+            "contracts.state_machine:BlockExecution.execute_record",
+            "        if refusal is not None:\n            self._state.rollback()",
             "        if refusal is not None and refusal.code == 'dataset-exists':\n"
             "            refusal = None\n"
-            "        if refusal is not None:\n            self._state.drop()",
+            "        if refusal is not None:\n            self._state.rollback()",
         ),
     ),
     bug(
@@ -64,16 +64,16 @@ CLIENTS = (
         "R45",
         (
             "node.replica.mempool:Mempool._settle",
-            "self._out.later(",
-            "self._out.now(",
+            "self._effects.emit_when_durable(",
+            "self._effects.emit(",
         ),
     ),
     bug(
         "a lost forward is never sent again",
         "R52",
-        ("node.replica.mempool:Mempool._resend", "if left:", "if False:"),
+        ("node.replica.mempool:Mempool._resend", "if remaining:", "if False:"),
         (
-            "node.replica.mempool:Mempool.leader_changed",
+            "node.replica.mempool:Mempool.on_leader_changed",
             "if self._raft.leader is not None:",
             "if False:",
         ),
@@ -88,10 +88,10 @@ CLIENTS = (
         "a record whose proposal was lost is called refused",
         "R53",
         (
-            "node.replica.mempool:Mempool.leader_changed",
+            "node.replica.mempool:Mempool.on_leader_changed",
             "if self._raft.leader is not None:",
-            "for lost in list(self._waiting._records):\n"
-            "            self._settle_waiting(lost, ports.Rejected('lost', 'the leader fell'))\n"
+            "for lost in list(self._pending._records):\n"
+            "            self._settle_pending(lost, ports.Rejected('lost', 'the leader fell'))\n"
             "        if self._raft.leader is not None:",
         ),
     ),
@@ -100,7 +100,7 @@ CLIENTS = (
         "limit",
         (
             "node.replica.mempool:Mempool.submit",
-            "if not self._room.take(raw, raw, sender):",
+            "if not self._capacity.reserve(raw, raw, sender):",
             "if False:",
         ),
         temper="long divergence",
@@ -108,14 +108,14 @@ CLIENTS = (
     bug(
         "a leader queues without limit what nodes forward",
         "limit",
-        ("ledger.quotas:FairQuota.take", "if not self.has_room(owner, size):", "if False:"),
+        ("ledger.quotas:FairQuota.acquire", "if not self.has_capacity(owner, size):", "if False:"),
         temper="long divergence",
     ),
     bug(
         "confirmed reads wait for the disk without limit",
         "limit",
         (
-            "node.replica.replica:Barriers.confirmed",
+            "node.replica.replica:ReadBarriers.add",
             " or len(self._waiting) >= self._reads_max",
             "",
         ),
@@ -125,8 +125,8 @@ CLIENTS = (
         "a node asks for reads without limit",
         "limit",
         (
-            "consensus.reads:Reads.ask",
-            "leader is None or len(self._asked) >= self._settings.reads_max",
+            "consensus.reads:Reads.forward",
+            "leader is None or len(self._forwarded) >= self._settings.reads_max",
             "leader is None",
         ),
         temper="many reads",

@@ -25,7 +25,7 @@ ELECTIONS = (
         "a vote leaves before it is durable",
         "R2",
         (
-            "consensus.core:Raft._answer_vote",
+            "consensus.core:Raft._handle_vote",
             "self._send_durably(sender, m.VoteReply(",
             "self._send(sender, m.VoteReply(",
         ),
@@ -39,8 +39,8 @@ ELECTIONS = (
         "a second candidate gets a vote in the same term",
         "R2",
         (
-            "consensus.core:Raft._answer_vote",
-            "(self._vote is None and self._led_term < self._term)",
+            "consensus.core:Raft._handle_vote",
+            "self._vote is None and self._last_leader_term < self._term",
             "True",
         ),
     ),
@@ -48,7 +48,7 @@ ELECTIONS = (
         "whoever speaks from an older term is left in the dark",
         "R6",
         (
-            "consensus.core:Raft._settle_term",
+            "consensus.core:Raft._check_term",
             "self._send(sender, m.NewTerm(self._term, self._consents))",
             "pass",
         ),
@@ -66,16 +66,16 @@ ELECTIONS = (
     bug(
         "a candidate leads before its own vote is durable",
         "R22",
-        ("consensus.core:Raft._durable_vote", "return", "return True or"),
+        ("consensus.core:Raft._is_own_vote_durable", "return", "return True or"),
         (
-            "consensus.core:Raft._stand",
+            "consensus.core:Raft._become_candidate",
             "self._send_durably(voter, request)",
             "self._send(voter, request)",
         ),
         (
-            "consensus.core:Raft._stand",
-            "self._ballot = VoteCount()",
-            "self._ballot = VoteCount({self._node_id: b''})",
+            "consensus.core:Raft._become_candidate",
+            "self._votes = VoteCount()",
+            "self._votes = VoteCount({self._node_id: b''})",
         ),
     ),
     bug(
@@ -83,19 +83,20 @@ ELECTIONS = (
         "R5",
         (
             "consensus.core:Raft._count_vote",
-            "self._ballot.record(sender, granted=reply.granted)",
-            "twice = sender in self._ballot.granted\n"
-            "        others = (v for v in self._other_voters() if v not in self._ballot.granted)\n"
-            "        self._ballot.record(next(others) if twice else sender, granted=reply.granted)",
+            "self._votes.record(sender, granted=reply.granted)",
+            "twice = sender in self._votes.granted\n"
+            "        others = (v for v in self._other_voters() if v not in self._votes.granted)\n"
+            "        self._votes.record(next(others) if twice else sender, granted=reply.granted)",
         ),
     ),
     bug(
         "granting a pre-vote puts off the granter's own election",
         "R8",
         (
-            "consensus.core:Raft._answer_pre_vote",
+            "consensus.core:Raft._handle_pre_vote",
             "self._send(sender, m.PreVoteReply(",
-            "self._timer.restart(self._draw())\n        self._send(sender, m.PreVoteReply(",
+            "self._timer.restart(self._random_timeout())\n"
+            "        self._send(sender, m.PreVoteReply(",
         ),
     ),
     bug(
@@ -121,7 +122,7 @@ ELECTIONS = (
             "self._leading = self._leading if leader is None else None",
         ),
         (
-            "consensus.core:Raft._settle_term",
+            "consensus.core:Raft._check_term",
             "if message.term < self._term:",
             "if message.term < self._term and not isinstance(message, m.AppendReply):",
         ),
@@ -130,8 +131,8 @@ ELECTIONS = (
         "whoever asks is heard although a leader lives",
         "R12",
         (
-            "consensus.core:Raft._answer_pre_vote",
-            "if self._is_shielded(sender):",
+            "consensus.core:Raft._handle_pre_vote",
+            "if self._has_live_leader(sender):",
             "if False:",
         ),
     ),
@@ -149,12 +150,12 @@ ELECTIONS = (
         "R14",
         (
             "consensus.core:Raft._receive_timeout_now",
-            "if not self._settings.pre_vote or is_opened(",
-            "if True or is_opened(",
+            "if not self._settings.pre_vote or has_majority_consent(",
+            "if True or has_majority_consent(",
         ),
         (
-            "consensus.leader:Leader._tell_transferee",
-            "if not self._may_be_followed:",
+            "consensus.leader:Leader._send_timeout_now",
+            "if not self._can_start_next_term:",
             "if False:",
         ),
     ),

@@ -5,7 +5,7 @@ from sim.bugs.patching import bug
 TEMPER = "changing members"
 
 STEPS_WITHOUT_WAITING = (
-    "node.replica.raft:Proposer._due",
+    "node.replica.raft:Proposer._due_config_change",
     "if self._raft.applied_index < self._raft.last_index:",
     "if False:",
 )
@@ -14,7 +14,11 @@ MEMBERSHIP = (
     bug(
         "a step is proposed before an entry of the term is committed",
         "R28",
-        ("consensus.leader:Leader._may_step", "self._committed_own and", "True or"),
+        (
+            "consensus.leader:Leader._may_change_configuration",
+            "self._has_committed_in_term and",
+            "True or",
+        ),
         STEPS_WITHOUT_WAITING,
         temper=TEMPER,
     ),
@@ -37,7 +41,11 @@ MEMBERSHIP = (
     bug(
         "a step is proposed while another is pending",
         "R30",
-        ("consensus.leader:Leader._may_step", "and applied >= self._last_step", ""),
+        (
+            "consensus.leader:Leader._may_change_configuration",
+            "and applied >= self._pending_change_index",
+            "",
+        ),
         STEPS_WITHOUT_WAITING,
         temper=TEMPER,
     ),
@@ -46,8 +54,8 @@ MEMBERSHIP = (
         "R31",
         (
             "consensus.leader:Leader.adopt",
-            "return self._votes or self.transferee is not None or self._hand_over()",
-            "return True",
+            "return self._is_voter or",
+            "return True or",
         ),
         temper=TEMPER,
     ),
@@ -55,9 +63,9 @@ MEMBERSHIP = (
         "who does not know that it votes does not answer",
         "R32",
         (
-            "consensus.core:Raft._answer_vote",
-            "if free and",
-            "if free and self._node_id in self._configuration.voting and",
+            "consensus.core:Raft._handle_vote",
+            "if can_vote and",
+            "if can_vote and self._node_id in self._configuration.voting and",
         ),
         situation="unaware voter",
     ),
@@ -72,7 +80,7 @@ MEMBERSHIP = (
         "a state is installed with voters that are decided and not in force",
         "R34",
         (
-            "node.replica.execution:Execution._install",
+            "node.replica.execution:Executor._install",
             "self._raft.install(point, self._membership.configuration())",
             "known = self._membership.configuration()\n"
             "            from contracts.consortium import target_voters\n"
@@ -85,7 +93,11 @@ MEMBERSHIP = (
     bug(
         "a node stops while it still votes",
         "R35",
-        ("node.replica.execution:Membership._review", "node not in voting and node", "node"),
+        (
+            "node.replica.execution:Membership._update_members",
+            "node not in voting",
+            "True",
+        ),
         temper=TEMPER,
     ),
     bug(
@@ -97,7 +109,7 @@ MEMBERSHIP = (
             "self.lost = self.copy()\n        self.watermark = self.watermark_before = NOTHING",
         ),
         (
-            "node.replica.rollback_guard:_is_forgotten",
+            "node.replica.rollback_guard:_is_lost",
             "if raft.term ==",
             "return False\n    if raft.term ==",
         ),
@@ -108,8 +120,8 @@ MEMBERSHIP = (
         "A11",
         (
             "node.replica.execution:Membership.is_retired",
-            "left is not None and certified_height >= left",
-            "left is not None",
+            "removal_height is not None and certified_height >= removal_height",
+            "removal_height is not None",
         ),
         situation="uncertified leave",
     ),
@@ -117,8 +129,8 @@ MEMBERSHIP = (
         "joint voters are left before the block that entered them is certified",
         "A11",
         (
-            "node.replica.raft:Proposer._due",
-            "return step if self._cosigning.uncertified_change() is None else None",
+            "node.replica.raft:Proposer._due_config_change",
+            "return step if self._cosigner.uncertified_change() is None else None",
             "return step",
         ),
         temper=TEMPER,
@@ -127,9 +139,9 @@ MEMBERSHIP = (
         "a node that runs on asks no stranger for blocks",
         "R37",
         (
-            "node.replica.replica:Replica.blocks_wanted",
-            "self.standing is Standing.ASKING or self._catching_up.is_leaderless",
-            "self.standing is Standing.ASKING",
+            "node.replica.replica:Replica.fallback_blocks_request",
+            "self.status is ReplicaStatus.CHECKING or self._block_sync.is_leaderless",
+            "self.status is ReplicaStatus.CHECKING",
         ),
         situation="left alone",
     ),

@@ -3,7 +3,7 @@
 from sim.bugs.patching import bug
 
 NO_HASH_CHECK = (
-    "consensus.leader:Leader._acknowledged",
+    "consensus.leader:Leader._handle_append_reply",
     "if point.hash != reply.hash:",
     "if False:",
 )
@@ -25,8 +25,8 @@ REPLICATION = (
         "R16",
         (
             "consensus.follower:receive_append",
-            "return AppendOutcome(FollowerAnswer.MATCHED, RaftIndex(index))",
-            "return AppendOutcome(FollowerAnswer.MATCHED, log.last)",
+            "return AppendOutcome(AppendStatus.MATCHED, RaftIndex(index))",
+            "return AppendOutcome(AppendStatus.MATCHED, log.last)",
         ),
         NO_HASH_CHECK,
         temper="old answers",
@@ -35,12 +35,13 @@ REPLICATION = (
         "a refusal lowers what is known to be held",
         "R17",
         (
-            "consensus.leader:PeerProgress.refused",
-            "self._enter(Flow.PROBE)",
-            "self.match = min(self.match, RaftIndex(agree_index))\n        self._enter(Flow.PROBE)",
+            "consensus.leader:PeerProgress.on_rejected",
+            "self._reset_state(ProgressState.PROBE)",
+            "self.match = min(self.match, RaftIndex(agree_index))\n"
+            "        self._reset_state(ProgressState.PROBE)",
         ),
         (
-            "consensus.leader:PeerProgress.refused",
+            "consensus.leader:PeerProgress.on_rejected",
             "if previous_index <= self.match:",
             "if previous_index < 0:",
         ),
@@ -63,7 +64,7 @@ REPLICATION = (
         "an append is believed without its previous entry",
         "§5.3",
         (
-            "consensus.follower:_judge",
+            "consensus.follower:_validate",
             "verdict = proposals.check(entry, previous_hash)",
             "verdict = EntryVerdict.ACCEPT",
         ),
@@ -79,13 +80,13 @@ REPLICATION = (
         "R21",
         (
             "consensus.log:Log.truncate",
-            "if self._flying_last is not None:",
+            "if self._in_flight_last is not None:",
             "if False:",
         ),
         (
             "consensus.log:Log.written",
-            "self.stable = max(self.stable, self._flying_last)",
-            "self.stable = min(self.last, max(self.stable, self._flying_last))",
+            "self.stable = max(self.stable, self._in_flight_last)",
+            "self.stable = min(self.last, max(self.stable, self._in_flight_last))",
         ),
         temper="slow disks",
     ),
@@ -110,11 +111,11 @@ REPLICATION = (
     bug(
         "a peer that was probed once is never probed again",
         "R23",
-        ("consensus.leader:PeerProgress.heard", "self.lost()", "pass"),
+        ("consensus.leader:PeerProgress.on_heartbeat_reply", "self.become_probe()", "pass"),
         (
-            "consensus.leader:Leader.answered",
-            "self._feed(sender, asks=True)",
-            "self._feed(sender)",
+            "consensus.leader:Leader.handle_response",
+            "self._send_appends(sender, poll=True)",
+            "self._send_appends(sender)",
         ),
         temper="many elections",
     ),
@@ -141,7 +142,7 @@ REPLICATION = (
         "an acknowledgement of an earlier term counts",
         "R18",
         (
-            "consensus.core:Raft._settle_term",
+            "consensus.core:Raft._check_term",
             "if message.term < self._term:",
             "if message.term < self._term and not isinstance(message, m.AppendReply):",
         ),
@@ -151,7 +152,7 @@ REPLICATION = (
         "a leader goes back one entry at a time where logs differ",
         "R27",
         (
-            "consensus.leader:Leader.answered",
+            "consensus.leader:Leader.handle_response",
             "agree_index=agree.index",
             "agree_index=message.previous_index - 1",
         ),
@@ -174,14 +175,14 @@ REPLICATION = (
             "if raft.last_index - raft.commit_index >= self._in_flight_max:",
             "if False:",
         ),
-        ("ledger.quotas:FairQuota.take", "if not self.has_room(owner, size):", "if False:"),
+        ("ledger.quotas:FairQuota.acquire", "if not self.has_capacity(owner, size):", "if False:"),
     ),
     bug(
         "what comes twice is a conflict",
         "R26",
         (
             "consensus.follower:receive_append",
-            "if not _holds(log, entry):",
+            "if not _contains(log, entry):",
             "if True:",
         ),
     ),

@@ -24,7 +24,7 @@ STORAGE = (
         (
             "sim.world:World._write_failed",
             "self.crash(place)\n        self.restart_later(place)",
-            "self.give(place, process.replica.persisted, batch.number)",
+            "self.give(place, process.replica.on_persisted, batch.number)",
         ),
     ),
     bug(
@@ -54,7 +54,7 @@ STORAGE = (
             "        self.rotten = set()",
         ),
         (
-            "node.replica.rollback_guard:_is_forgotten",
+            "node.replica.rollback_guard:_is_lost",
             "if raft.term ==",
             "return False\n    if raft.term ==",
         ),
@@ -69,9 +69,9 @@ STORAGE = (
             "self.lost = self.copy()\n        self.watermark = self.watermark_before = NOTHING",
         ),
         (
-            "node.replica.rollback_guard:at_start",
-            "return Standing.ASKING",
-            "return Standing.GOOD",
+            "node.replica.rollback_guard:initial_status",
+            "return ReplicaStatus.CHECKING",
+            "return ReplicaStatus.ACTIVE",
         ),
         temper="failing disks",
     ),
@@ -95,9 +95,9 @@ STORAGE = (
         "what was caught up with is installed by a later write than its blocks",
         "R40",
         (
-            "node.replica.execution:Execution.execute",
+            "node.replica.execution:Executor.execute",
             "            self._install()",
-            "            if not worked and not self._buffer.in_flight:\n"
+            "            if not progressed and not self._buffer.in_flight:\n"
             "                self._install()",
         ),
         temper="left behind",
@@ -107,13 +107,13 @@ STORAGE = (
         "R37",
         (
             "consensus.leader:Leader.tick",
-            "if progress.flow is Flow.SNAPSHOT:",
+            "if progress.flow is ProgressState.SNAPSHOT:",
             "if False:",
         ),
         (
             "consensus.leader:Leader.reconnected",
-            "if progress.flow is Flow.SNAPSHOT:",
-            "if progress.flow is Flow.SNAPSHOT:\n            return\n        if False:",
+            "if progress.flow is ProgressState.SNAPSHOT:",
+            "if progress.flow is ProgressState.SNAPSHOT:\n            return\n        if False:",
         ),
         temper="left behind",
     ),
@@ -122,7 +122,7 @@ STORAGE = (
         "R37",
         (
             "node.replica.block_sync:BlockSync.tick",
-            "if self._asked is not None and self._since_asked >= ASK_AGAIN_TICKS:",
+            "if self._queried_peer is not None and self._ticks_since_request >= REQUEST_TIMEOUT_TICKS:",
             "if False:",
         ),
         temper="left behind",
@@ -154,8 +154,8 @@ STORAGE = (
         "R41",
         (
             "node.replica.block_sync:BlockSync._check_signatures",
-            "if not self._check(",
-            "if False and not self._check(",
+            "if not self._verify_signature(",
+            "if False and not self._verify_signature(",
         ),
         situation="forged blocks",
     ),

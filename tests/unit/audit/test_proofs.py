@@ -13,10 +13,10 @@ from support.forged_ledgers import Branch
 from support.leveldb_ledger import RIGHT, Recorder, dataset, grant_request, receipts, record_ledger
 from vectors.proof_files import shown_by
 
-from audit.evidence.format import Convicted
+from audit.evidence.format import VerifiedEvidence
 from audit.proofs.build import Prover, Unprovable
-from audit.proofs.check import Proved, check_proof
-from audit.proofs.format import Proof, ProofRefused, parse_proof
+from audit.proofs.check import VerifiedProof, check_proof
+from audit.proofs.format import InvalidProof, Proof, parse_proof
 from audit.sources import leveldb
 from cli.audit.prove import KINDS as COMMANDS_KINDS
 from cli.audit.prove import check_file
@@ -44,7 +44,7 @@ FLIPS_MAX = 120
 class Memory:
     """A store in memory."""
 
-    whole = True
+    is_full_store = True
 
     def __init__(self, values: dict[bytes, bytes]) -> None:
         self.values = values
@@ -57,7 +57,7 @@ class Memory:
             if start <= key < stop:
                 yield key, self.values[key]
 
-    def damage(self) -> Iterable[tuple[str, str]]:
+    def find_corruption(self) -> Iterable[tuple[str, str]]:
         return ()
 
 
@@ -134,14 +134,14 @@ class Ledger:
             case _:
                 return self.prover.receipts(self.refused)
 
-    def check(self, data: bytes) -> Proved:
+    def check(self, data: bytes) -> VerifiedProof:
         return check_proof(data, self.genesis)
 
     def accepts(self, data: bytes) -> bool:
         """Whether the checker finds nothing wrong; what it refuses comes with a remedy."""
         try:
             self.check(data)
-        except ProofRefused as error:
+        except InvalidProof as error:
             return not error.remedy
         return True
 
@@ -180,7 +180,7 @@ def test_each_kind_is_proved_and_checked(
     assert proved.kind == kind.partition(",")[0]
     assert proved.checkpoint == newest.checkpoint and proved.ledger_id == ledger.genesis.ledger_id
     assert (proved.signers, proved.voters) == (("health",), 1)
-    assert proved.words and all("\n" not in sentence for sentence in proved.words)
+    assert proved.sentences and all("\n" not in sentence for sentence in proved.sentences)
     json.dumps(proved.facts)
 
 
@@ -241,19 +241,19 @@ def test_other_spellings_are_refused(kind: str, ledger: Ledger, proofs: dict[str
     ]
     for spelling in spellings:
         assert spelling != data
-        with pytest.raises(ProofRefused):
+        with pytest.raises(InvalidProof):
             ledger.check(spelling)
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_another_genesis_refuses(kind: str, proofs: dict[str, bytes]) -> None:
     other = Consortium(("health", "housing", "tourism"), voter_count=1).genesis_file
-    with pytest.raises(ProofRefused, match="another ledger"):
+    with pytest.raises(InvalidProof, match="another ledger"):
         check_proof(proofs[kind], other)
     same_voter = Consortium(("health", "housing"), voter_count=1, settings=(("record-skew-ms", 9),))
     proof = parse_proof(proofs[kind])
     renamed = replaced(proof, ledger_id=same_voter.genesis_file.ledger_id.hex())
-    with pytest.raises(ProofRefused):
+    with pytest.raises(InvalidProof):
         check_proof(renamed, same_voter.genesis_file)
 
 
@@ -262,7 +262,7 @@ def test_a_genesis_without_all_founders_proves_nothing(
 ) -> None:
     genesis = ledger.genesis
     less = type(genesis)(genesis.genesis, genesis.genesis_bytes, genesis.signatures[1:])
-    with pytest.raises(ProofRefused, match="not signed by"):
+    with pytest.raises(InvalidProof, match="not signed by"):
         check_proof(proofs["record"], less)
 
 
@@ -305,11 +305,11 @@ def test_a_proof_for_one_thing_does_not_prove_another(
         "no department": restated(absence, consumer="tourism"),
         "the consumer's own": restated(absence, consumer="health"),
         "grants left out": restated(absence, grants=()),
-        "a list never begun": restated(absence, held=never.held, grants=()),
+        "a list never begun": restated(absence, head=never.head, grants=()),
         "a dataset's grants left out": restated(proofs["grants"], grants=()),
         "another dataset's grants": restated(proofs["grants"], dataset="table-3"),
         "a dataset that is none": restated(proofs["grants"], dataset="table-999"),
-        "a list of grants never begun": restated(proofs["grants"], head=never.held, grants=()),
+        "a list of grants never begun": restated(proofs["grants"], head=never.head, grants=()),
         "datasets left out": restated(
             proofs["datasets"], datasets=parse_proof(proofs["datasets"]).statement.datasets[1:]
         ),
@@ -319,7 +319,7 @@ def test_a_proof_for_one_thing_does_not_prove_another(
         "another department's datasets": restated(proofs["datasets"], department="health"),
         "a department that is none": restated(proofs["datasets"], department="tourism"),
         "another member": restated(
-            absence, consumer_state=parse_proof(proofs["grants"]).statement.offered
+            absence, consumer_state=parse_proof(proofs["grants"]).statement.dataset_state
         ),
         "a grant's state in a list": restated(
             absence,
@@ -327,8 +327,8 @@ def test_a_proof_for_one_thing_does_not_prove_another(
         ),
     }
     for name, data in forged.items():
-        with pytest.raises(ProofRefused):
-            pytest.fail(f"{name}: {ledger.check(data).words}")
+        with pytest.raises(InvalidProof):
+            pytest.fail(f"{name}: {ledger.check(data).sentences}")
 
 
 def test_an_absence_is_refused_while_a_grant_lets_through(
@@ -343,11 +343,11 @@ def test_an_absence_is_refused_while_a_grant_lets_through(
     data = restated(
         proofs["absence"],
         dataset="table-0",
-        offered=part(b"dataset/health/table-0"),
-        held=part(b"list/held/housing/health/table-0"),
+        dataset_state=part(b"dataset/health/table-0"),
+        head=part(b"list/held/housing/health/table-0"),
         grants=(grant,),
     )
-    with pytest.raises(ProofRefused, match="does let the consumer read"):
+    with pytest.raises(InvalidProof, match="does let the consumer read"):
         ledger.check(data)
 
 
@@ -355,7 +355,7 @@ def test_what_is_absent_cannot_be_proved(ledger: Ledger) -> None:
     prover, nothing = ledger.prover, bytes(31) + b"\xee"
     attempts = {
         "there is no record": lambda: prover.record(nothing),
-        "no receipt of exchange": lambda: prover.receipt(b"\xee" * 32),
+        "no receipt for exchange": lambda: prover.receipt(b"\xee" * 32),
         "there is no grant": lambda: prover.grant(nothing),
         f"there is no grant {nothing.hex()}": lambda: prover.receipts(nothing),
         "lets housing read": lambda: prover.absence("housing", "health", "table-0"),
@@ -436,7 +436,7 @@ def test_a_store_without_certificate_or_of_another_genesis_proves_nothing(ledger
     with pytest.raises(Unprovable, match="no certificate"):
         Prover(ledger.genesis, Memory(values))
     other = Consortium(("health",), voter_count=1).genesis_file
-    with pytest.raises(Unprovable, match="not this genesis' ledger"):
+    with pytest.raises(Unprovable, match="does not belong to this genesis"):
         Prover(other, Memory(ledger.values))
 
 
@@ -586,12 +586,12 @@ def test_golden_files_are_accepted_by_this_and_every_later_version(path: Path) -
         return
     expected = json.loads((GOLDEN.parent / "shown.json").read_text(encoding="ascii"))[path.name]
     shown = check_file(path.read_bytes(), genesis)
-    if isinstance(shown, Convicted):
+    if isinstance(shown, VerifiedEvidence):
         assert shown.facts() == expected
     else:
         assert json.loads(json.dumps(shown_by(shown))) == expected and shown.kind == path.stem
 
 
 def test_there_is_a_golden_file_of_each_kind() -> None:
-    made = {*COMMANDS_KINDS, "left-out", "evidence", "genesis"}
+    made = {*COMMANDS_KINDS, "omission", "evidence", "genesis"}
     assert {path.stem for path in GOLDEN.iterdir()} == made - {"voters"}

@@ -12,8 +12,8 @@ from support.leveldb_ledger import dataset
 
 from audit.proofs.build import Prover
 from audit.proofs.check import check_tlog_proof
-from audit.proofs.format import ProofRefused
-from audit.proofs.trust import Trust
+from audit.proofs.format import InvalidProof
+from audit.proofs.trust import TrustRoot
 from cli.main import main
 from ledger.checkpoints import Certificate, Cosignature, cosignature_message
 from ledger.errors import Malformed
@@ -44,7 +44,7 @@ def test_a_tlog_proof_is_spelled_as_the_c2sp_page_says(branch: Branch, record_id
     assert first == "c2sp.org/tlog-proof@v1"
     assert extra.startswith("extra ") and index.startswith("index ")
     assert rest[rest.index("") + 1] == f"concordat/{branch.genesis.ledger_id.hex()}"
-    shown = check_tlog_proof(data, Trust(branch.genesis))
+    shown = check_tlog_proof(data, TrustRoot(branch.genesis))
     assert shown.facts["record_id"] == record_id.hex() and len(shown.signers) == 2
     assert parse_tlog_proof(data).to_bytes() == data
 
@@ -59,12 +59,12 @@ def test_one_signers_clock_does_not_date_a_tlog_proof(branch: Branch, record_id:
     for signers in (entries, entries[:2]):
         note = Certificate.of(branch.checkpoint, signers).to_note()
         dated = replace(proof, note=note).to_bytes()
-        assert check_tlog_proof(dated, Trust(branch.genesis)).time_ms == 7_000
+        assert check_tlog_proof(dated, TrustRoot(branch.genesis)).time_ms == 7_000
 
 
 def test_a_tlog_proof_with_any_byte_changed_is_refused(branch: Branch, record_id: bytes) -> None:
     data = Prover(branch.genesis, branch).tlog_proof(record_id)
-    trust, pick = Trust(branch.genesis), random.Random(5)
+    trust, pick = TrustRoot(branch.genesis), random.Random(5)
     accepted = []
     for place in range(len(data)):
         changed = bytearray(data)
@@ -72,7 +72,7 @@ def test_a_tlog_proof_with_any_byte_changed_is_refused(branch: Branch, record_id
         try:
             check_tlog_proof(bytes(changed), trust)
             accepted.append(place)
-        except ProofRefused as error:
+        except InvalidProof as error:
             accepted += [] if error.remedy else [place]
     assert accepted == []
 
@@ -81,8 +81,8 @@ def test_other_tlog_proofs_are_malformed_or_prove_nothing(branch: Branch, record
     good = parse_tlog_proof(Prover(branch.genesis, branch).tlog_proof(record_id))
     without = TlogProof(good.index, good.path, good.note)
     assert parse_tlog_proof(without.to_bytes()) == without
-    with pytest.raises(ProofRefused, match="does not hold the record's leaf"):
-        check_tlog_proof(without.to_bytes(), Trust(branch.genesis))
+    with pytest.raises(InvalidProof, match="does not contain the record's leaf"):
+        check_tlog_proof(without.to_bytes(), TrustRoot(branch.genesis))
     for text in (b"", b"c2sp.org/tlog-proof@v1\n\n", b"c2sp.org/tlog-proof@v1\nindex 01\n\n"):
         with pytest.raises(Malformed):
             parse_tlog_proof(text)

@@ -19,19 +19,19 @@ from audit.proofs.build import Prover
 from audit.proofs.check import check_proof, check_tlog_proof
 from audit.proofs.format import (
     PROOF_BYTES_MAX,
-    HeldGrant,
+    InvalidProof,
     ListedDataset,
+    ListedGrant,
     Proof,
-    ProofRefused,
     RecordPart,
     StatePart,
-    accept_one_spelling,
+    decode_canonical_json,
     parse_proof,
 )
-from audit.proofs.trust import Trust
+from audit.proofs.trust import TrustRoot
 from contracts.grants import GrantApprove
-from contracts.refusals import moment
-from contracts.state import dataset_key, department_key, grant_key, held_list
+from contracts.refusals import format_time
+from contracts.state import consumer_grants_list, dataset_key, department_key, grant_key
 from ledger.notes import Note, NoteSignature
 from ledger.tlog_proofs import TlogProof, parse_tlog_proof
 
@@ -62,8 +62,8 @@ class Forger:
     def state(self, key: bytes) -> StatePart:
         return self.prover._state_part(key)
 
-    def held(self, grant_id: bytes) -> HeldGrant:
-        return HeldGrant(grant_id.hex(), self.state(grant_key(grant_id)))
+    def held(self, grant_id: bytes) -> ListedGrant:
+        return ListedGrant(grant_id.hex(), self.state(grant_key(grant_id)))
 
     def record(self, record_id: bytes) -> RecordPart:
         return parse_proof(self.prover.record(record_id)).statement.record
@@ -109,8 +109,8 @@ class Forger:
         """An absence proof of a grant that holds."""
         return self.absence(
             dataset="vaccinations",
-            offered=self.state(dataset_key("health", "vaccinations")),
-            held=self.state(held_list("housing", "health", "vaccinations")),
+            dataset_state=self.state(dataset_key("health", "vaccinations")),
+            head=self.state(consumer_grants_list("housing", "health", "vaccinations")),
             grants=(self.held(self.granted),),
         )
 
@@ -159,7 +159,7 @@ ANOTHER = "its records do not make the list that the state commits to"
             "absence: housing needs no grant to read its own dataset",
         ),
         (
-            lambda it: it.absence(dataset="none", offered=it.state(dataset_key("health", "none"))),
+            lambda it: it.absence(dataset="none", dataset_state=it.state(dataset_key("health", "none"))),
             "absence: there is no dataset health/none",
         ),
         (
@@ -177,14 +177,14 @@ ANOTHER = "its records do not make the list that the state commits to"
         (lambda it: it.disordered(), f"receipts: {ANOTHER}"),
         (lambda it: it.unlisted(), "receipts: a record has no line of grant {other}"),
         (
-            lambda it: it.grants(dataset="none", offered=it.state(dataset_key("health", "none"))),
+            lambda it: it.grants(dataset="none", dataset_state=it.state(dataset_key("health", "none"))),
             "grants: there is no dataset health/none",
         ),
         (lambda it: it.grants(grants=()), f"grants: {WHOLE_GRANTS}"),
         (lambda it: it.grants(grants=(it.held(it.revoked),)), f"grants: {WHOLE_GRANTS}"),
         (
             lambda it: it.datasets(
-                department="tourism", member=it.state(department_key("tourism"))
+                department="tourism", department_state=it.state(department_key("tourism"))
             ),
             "datasets: tourism is no department of this ledger",
         ),
@@ -199,7 +199,7 @@ ANOTHER = "its records do not make the list that the state commits to"
 def test_what_does_not_follow_is_refused_by_the_check_that_it_fails(
     make: Callable[[Forger], bytes], why: str, forger: Forger
 ) -> None:
-    with pytest.raises(ProofRefused) as caught:
+    with pytest.raises(InvalidProof) as caught:
         check_proof(make(forger), forger.genesis)
     named = why.format(granted=forger.granted.hex(), other=forger.other.hex())
     assert (str(caught.value), caught.value.remedy) == (named, PROOF_REMEDY)
@@ -209,7 +209,7 @@ def test_a_file_is_refused_by_size_form_and_spelling(forger: Forger) -> None:
     data = forger.grant()
 
     def accept(data: bytes, bytes_max: int = PROOF_BYTES_MAX) -> Proof:
-        return accept_one_spelling(data, Proof, what="proof file", bytes_max=bytes_max)
+        return decode_canonical_json(data, Proof, what="proof file", bytes_max=bytes_max)
 
     assert accept(data, len(data)) == parse_proof(data)
     size = len(data)
@@ -224,21 +224,21 @@ def test_a_file_is_refused_by_size_form_and_spelling(forger: Forger) -> None:
         (lambda: accept(data[:-1]), "it is not the one accepted spelling of its", FILE_REMEDY),
         (lambda: parse_proof(data + b"\n"), "it is not the one accepted spelling", FILE_REMEDY),
     ):
-        with pytest.raises(ProofRefused) as caught:
+        with pytest.raises(InvalidProof) as caught:
             refused()
         assert str(caught.value).startswith(f"proof file: {why}")
         assert caught.value.remedy == remedy
-    with pytest.raises(ProofRefused) as caught:
+    with pytest.raises(InvalidProof) as caught:
         accept(data[:-1])
-    assert caught.value.why == "it is not the one accepted spelling of its content"
-    with pytest.raises(ProofRefused) as caught:
+    assert caught.value.why == "it is not canonically encoded"
+    with pytest.raises(InvalidProof) as caught:
         parse_proof(bytes(PROOF_BYTES_MAX + 1))
     limit = f"{PROOF_BYTES_MAX + 1} bytes, at most {PROOF_BYTES_MAX} are allowed"
     assert str(caught.value) == f"proof file: {limit}"
 
 
 def test_a_tlog_proof_shows_what_the_record_proof_shows_and_all_signers(forger: Forger) -> None:
-    trust = Trust(forger.genesis)
+    trust = TrustRoot(forger.genesis)
     shown = shown_by(check_tlog_proof(forger.prover.tlog_proof(forger.granted), trust))
     proof = forger.prover.record(forger.granted)
     expected = shown_by(check_proof(proof, forger.genesis))
@@ -252,7 +252,7 @@ def test_a_tlog_proof_shows_what_the_record_proof_shows_and_all_signers(forger: 
 def test_a_tlog_proof_is_refused_without_its_leaf_or_with_a_strangers_signature(
     forger: Forger,
 ) -> None:
-    trust = Trust(forger.genesis)
+    trust = TrustRoot(forger.genesis)
     good = parse_tlog_proof(forger.prover.tlog_proof(forger.granted))
     stranger = NoteSignature("stranger.example", bytes(4), bytes(72))
     signed = Note(good.note.text, (*good.note.signatures, stranger))
@@ -273,14 +273,14 @@ def test_a_tlog_proof_is_refused_without_its_leaf_or_with_a_strangers_signature(
             NODE_REMEDY,
         ),
     ):
-        with pytest.raises(ProofRefused) as caught:
+        with pytest.raises(InvalidProof) as caught:
             check_tlog_proof(proof.to_bytes(), trust)
         assert (str(caught.value), caught.value.remedy) == (why, remedy)
 
 
 def test_a_moment_is_said_in_utc_to_the_second_and_beyond_the_calendar_as_a_number() -> None:
     last = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
-    assert moment(0) == "1970-01-01 00:00:00 UTC"
-    assert moment(1_700_000_000_999) == "2023-11-14 22:13:20 UTC"
-    assert moment(int(last.timestamp()) * 1_000) == "9999-12-31 23:59:59 UTC"
-    assert moment((int(last.timestamp()) + 1) * 1_000) == f"{253402300800000} ms"
+    assert format_time(0) == "1970-01-01 00:00:00 UTC"
+    assert format_time(1_700_000_000_999) == "2023-11-14 22:13:20 UTC"
+    assert format_time(int(last.timestamp()) * 1_000) == "9999-12-31 23:59:59 UTC"
+    assert format_time((int(last.timestamp()) + 1) * 1_000) == f"{253402300800000} ms"

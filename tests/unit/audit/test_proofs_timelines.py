@@ -15,11 +15,11 @@ from support.leveldb_ledger import TAG_KEY, dataset, grant_request, receipts
 
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.check import check_proof
-from audit.proofs.format import Proof, ProofRefused, RecordPart, TimelineStatement, parse_proof
+from audit.proofs.format import InvalidProof, Proof, RecordPart, TimelineStatement, parse_proof
 from cli.main import main
 from contracts import exchanges as forms
 from contracts.grants import GrantApprove, GrantDecision
-from contracts.inquiries import QuestionAsk
+from contracts.inquiries import InquiryOpen
 from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.codec import encode
@@ -101,8 +101,8 @@ def told() -> Told:
     branch.block(half(consortium, "health", "denials", forms.Denials, grant_id, [denial(9)]))
     strangers = half(consortium, "tourism", "denials", forms.Denials, grant_id, [denial(8)])
     branch.block(strangers)
-    question = QuestionAsk("housing", "rate", grant_id, 0, "Why so many?")
-    asking = consortium.record("tourism", "question.ask", question, created_ms=START_MS + 9_000)
+    question = InquiryOpen("housing", "rate", grant_id, 0, "Why so many?")
+    asking = consortium.record("tourism", "inquiry.open", question, created_ms=START_MS + 9_000)
     branch.block(asking)
     act("grant.suspend", GrantDecision(grant_id, "under review"))
     act("grant.revoke", GrantDecision(grant_id, "a breach"))
@@ -144,7 +144,7 @@ def restated(proof: Proof, **changes: object) -> bytes:
 
 
 def refusal(told: Told, data: bytes) -> str:
-    with pytest.raises(ProofRefused) as caught:
+    with pytest.raises(InvalidProof) as caught:
         told.check(data)
     return caught.value.why
 
@@ -157,9 +157,9 @@ def test_no_record_can_be_left_out(told: Told, proof: bytes) -> None:
         kind = parse_leaf(part.leaf).header.kind
         why = refusal(told, restated(parsed, records=records[:place] + records[place + 1 :]))
         if kind.startswith(("grant.", "subjects.")):
-            assert why == "its acts are not the whole list that the state commits to"
+            assert why == "its events do not match the list that the state commits to"
         elif kind == "exchange.receipts":
-            assert why == "its receipts are not the whole list of the state"
+            assert why == "its receipts do not match the list that the state commits to"
         else:
             assert why == "its records do not add up to the grant's counts"
 
@@ -167,14 +167,14 @@ def test_no_record_can_be_left_out(told: Told, proof: bytes) -> None:
 def test_no_record_can_be_put_in_shown_twice_or_moved(told: Told, proof: bytes) -> None:
     parsed = parse_proof(proof)
     records: tuple[RecordPart, ...] = parsed.statement.records
-    order = "its records do not stand in the order of the ledger"
+    order = "its records are not in ledger order"
     assert refusal(told, restated(parsed, records=(records[0], *records))) == order
     assert refusal(told, restated(parsed, records=records[::-1])) == order
     stranger = parse_proof(told.prover().record(told.strangers)).statement.record
     nothing = f"record {told.strangers.hex()} says nothing of this grant"
     assert refusal(told, with_part(parsed, stranger)) == nothing
     others = parse_proof(told.prover().timeline(told.other_id)).statement.records
-    acts = "its acts are not the whole list that the state commits to"
+    acts = "its events do not match the list that the state commits to"
     assert refusal(told, with_part(parsed, others[1])) == acts
     receipted = parse_leaf(others[3].leaf).record_id.hex()
     nothing = f"record {receipted} says nothing of this grant"
@@ -205,7 +205,7 @@ def test_no_byte_can_be_another(kind: str, told: Told, proof: bytes) -> None:
     chance = random.Random(kind)
     data = proof if kind == "timeline" else told.prover().emergencies()
     for _ in range(150):
-        with pytest.raises(ProofRefused):
+        with pytest.raises(InvalidProof):
             told.check(flipped(data, chance))
 
 
@@ -217,11 +217,11 @@ def test_emergencies_are_proved_to_be_all(tmp_path: Path) -> None:
     shown = check_proof(data, flood.branch.genesis)
     ids = [grant_id.hex() for grant_id in flood.ids.values()]
     assert [entry["grant_id"] for entry in shown.facts["grants"]] == ids
-    assert shown.words[0] == "These are all 4 emergencies, whatever became of them."
+    assert shown.sentences[0] == "These are all 4 emergencies, regardless of status."
     parsed = parse_proof(data)
     listed = parsed.statement.grants
     for grants in (listed[1:], listed[:-1], listed[::-1], (*listed, listed[0]), ()):
-        with pytest.raises(ProofRefused, match="the whole list of emergencies"):
+        with pytest.raises(InvalidProof, match="list of emergency grants is incomplete"):
             check_proof(restated(parsed, grants=grants), flood.branch.genesis)
     genesis = tmp_path / "genesis.json"
     genesis.write_bytes(flood.branch.genesis.to_json())

@@ -10,16 +10,16 @@ from support.factories import START_MS, Consortium, joining_enrolment, signer
 from support.forged_ledgers import Branch, cosign
 from support.leveldb_ledger import dataset
 
-from audit.evidence.admissions import admitted, signatories_in
-from audit.evidence.equivocation import blame
-from audit.evidence.format import check_evidence, evidence_file
-from audit.evidence.statements import signatories_of
+from audit.evidence.admissions import collect_signatories, verify_admission
+from audit.evidence.equivocation import find_equivocations
+from audit.evidence.format import build_evidence_file, check_evidence
+from audit.evidence.statements import genesis_signatories
 from audit.proofs.build import Prover
-from audit.proofs.check import Proved, check_proof
-from audit.proofs.format import ProofRefused, VoterChain, accept_one_spelling
-from audit.proofs.trust import CHAIN_BYTES_MAX, Trust
+from audit.proofs.check import VerifiedProof, check_proof
+from audit.proofs.format import InvalidProof, VoterChain, decode_canonical_json
+from audit.proofs.trust import CHAIN_BYTES_MAX, TrustRoot
 from audit.verify.verifier import Verifier
-from contracts.consortium import node
+from contracts.consortium import get_node
 from contracts.governance import Ballot, Propose
 from contracts.membership import AdmitDepartment, AdmitNode, ChangeVoters
 from ledger import store_keys
@@ -66,8 +66,8 @@ def codes(branch: Branch) -> list[str]:
 
 def named(*branches: Branch) -> tuple[str, ...]:
     genesis = branches[0].genesis
-    found = blame(signatories_of(genesis.genesis), genesis.ledger_id, branches)
-    return check_evidence(evidence_file(found, genesis), genesis).departments if found else ()
+    found = find_equivocations(genesis_signatories(genesis.genesis), genesis.ledger_id, branches)
+    return check_evidence(build_evidence_file(found, genesis), genesis).departments if found else ()
 
 
 def proof_of_last(branch: Branch) -> tuple[bytes, bytes]:
@@ -75,7 +75,7 @@ def proof_of_last(branch: Branch) -> tuple[bytes, bytes]:
     prover = Prover(branch.genesis, branch)
     ids = [key[1:] for key, _ in branch.scan(b"r", b"s")]
     places = {each: branch.values[store_keys.record_key(each)] for each in ids}
-    return prover.record(max(ids, key=lambda each: places[each])), prover.voters()
+    return prover.record(max(ids, key=lambda each: places[each])), prover.voter_chain()
 
 
 # Proofs.
@@ -86,14 +86,14 @@ def test_a_proof_after_a_change_needs_the_voter_chain(trunk: Branch) -> None:
     assert codes(branch) == []
     proof, chain = proof_of_last(branch)
     shown = check_proof(proof, branch.genesis, chain)
-    assert isinstance(shown, Proved) and shown.voters == 3
+    assert isinstance(shown, VerifiedProof) and shown.voters == 3
     assert set(shown.signers) <= set(NEW) and len(shown.signers) == 2
     assert [change.certificate.height for change in parsed(chain).changes] == [4, 5]
     other = branch.copy()
     other.block(dataset(trunk.consortium, "health", "by-the-new"))
     other.certify(("health", "tourism"))
     proof, _ = proof_of_last(other)
-    with pytest.raises(ProofRefused) as caught:
+    with pytest.raises(InvalidProof) as caught:
         check_proof(proof, branch.genesis)
     assert "--voters" in caught.value.remedy
     assert check_proof(proof, branch.genesis, chain).signers == ("health", "tourism")
@@ -113,15 +113,15 @@ def test_a_chain_with_any_byte_changed_is_refused(trunk: Branch) -> None:
         spoilt = bytearray(chain)
         spoilt[place] ^= 1 << pick.randrange(8)
         try:
-            Trust(trunk.genesis, bytes(spoilt))
+            TrustRoot(trunk.genesis, bytes(spoilt))
             accepted.append(place)
-        except ProofRefused as error:
+        except InvalidProof as error:
             accepted += [] if error.remedy else [place]
     assert accepted == []
 
 
 def parsed(chain: bytes) -> VoterChain:
-    return accept_one_spelling(chain, VoterChain, what="chain", bytes_max=CHAIN_BYTES_MAX)
+    return decode_canonical_json(chain, VoterChain, what="chain", bytes_max=CHAIN_BYTES_MAX)
 
 
 def test_a_chain_in_another_order_or_with_a_block_twice_is_refused(trunk: Branch) -> None:
@@ -129,11 +129,11 @@ def test_a_chain_in_another_order_or_with_a_block_twice_is_refused(trunk: Branch
     one, two = whole.changes
     for changes in ((two, one), (one, one), (one, two, two)):
         spoilt = msgspec.structs.replace(whole, changes=changes).to_json()
-        with pytest.raises(ProofRefused):
-            Trust(trunk.genesis, spoilt)
+        with pytest.raises(InvalidProof):
+            TrustRoot(trunk.genesis, spoilt)
     elsewhere = msgspec.structs.replace(whole, ledger_id="00" * 32).to_json()
-    with pytest.raises(ProofRefused, match="another ledger"):
-        Trust(trunk.genesis, elsewhere)
+    with pytest.raises(InvalidProof, match="another ledger"):
+        TrustRoot(trunk.genesis, elsewhere)
 
 
 # Scenario A11.
@@ -160,8 +160,8 @@ def test_a_change_that_no_old_voter_signed_counts_for_nothing(trunk: Branch) -> 
     for kept in (signers[:1], signers[1:2]):
         certificate = msgspec.structs.replace(enter.certificate, signers=kept)
         change = msgspec.structs.replace(enter, certificate=certificate)
-        with pytest.raises(ProofRefused):
-            Trust(trunk.genesis, msgspec.structs.replace(genuine, changes=(change,)).to_json())
+        with pytest.raises(InvalidProof):
+            TrustRoot(trunk.genesis, msgspec.structs.replace(genuine, changes=(change,)).to_json())
 
 
 def test_no_two_majorities_of_a_change_are_without_a_common_voter() -> None:
@@ -249,9 +249,9 @@ def joined(trunk: Branch, *, by: str) -> tuple[Branch, bytes]:
 
 def evidence_against_both(one: Branch, other: Branch) -> tuple[bytes, tuple[str, ...]]:
     genesis = one.genesis
-    signatories = signatories_in(genesis, (one, other))
-    found = blame(signatories, genesis.ledger_id, (one, other))
-    data = evidence_file(found, genesis, signatories)
+    signatories = collect_signatories(genesis, (one, other))
+    found = find_equivocations(signatories, genesis.ledger_id, (one, other))
+    data = build_evidence_file(found, genesis, signatories)
     return data, check_evidence(data, genesis).departments
 
 
@@ -288,7 +288,7 @@ def test_a_node_that_joined_later_is_named_by_its_departments_own_word(
         compact = json.dumps(spoilt, separators=(",", ":")).encode()
         again = msgspec.json.format(compact, indent=1) + b"\n"
         if again != data:
-            with pytest.raises(ProofRefused):
+            with pytest.raises(InvalidProof):
                 check_evidence(again, trunk.genesis)
     refuses_admissions(json.loads(data), trunk)
 
@@ -302,7 +302,7 @@ def refuses_admissions(content: Any, trunk: Branch) -> None:
         for each in content["accused"]
     ]
     with pytest.raises(Malformed) as garbage:
-        admitted((b"\x00",), trunk.genesis)
+        verify_admission((b"\x00",), trunk.genesis)
     order = "evidence: its admissions are not sorted, unique and of the accused"
     for changes, why in (
         ({"admissions": [admission, admission]}, order),
@@ -314,7 +314,7 @@ def refuses_admissions(content: Any, trunk: Branch) -> None:
         ({"admissions": [admission | {"leaves": ["AA=="]}]}, str(garbage.value)),
     ):
         compact = json.dumps(content | changes, separators=(",", ":")).encode()
-        with pytest.raises(ProofRefused) as caught:
+        with pytest.raises(InvalidProof) as caught:
             check_evidence(msgspec.json.format(compact, indent=1) + b"\n", trunk.genesis)
         assert str(caught.value) == why
 
@@ -343,8 +343,8 @@ def test_a_majority_cannot_give_an_honest_department_a_node(trunk: Branch) -> No
         )
     )
     node_id = signer("tourism/1/checkpoint").public_key
-    assert node(branch.replay.view(), node_id) is not None, "the contracts have admitted it"
-    assert node_id not in signatories_in(branch.genesis, (branch,))
+    assert get_node(branch.replay.view(), node_id) is not None, "the contracts have admitted it"
+    assert node_id not in collect_signatories(branch.genesis, (branch,))
 
 
 # Departments that genesis does not name.
@@ -370,12 +370,12 @@ def test_a_department_that_joined_later_is_named_by_founders_word(trunk: Branch)
     data, departments = evidence_against_both(one, other)
     assert departments == ("health",), "its own word proves nothing against a name"
     convicted = check_evidence(data, trunk.genesis)
-    assert convicted.vouched == ("fisheries",)
-    (accused,) = [each for each in convicted.accused if each.vouched]
+    assert convicted.vouched_departments == ("fisheries",)
+    (accused,) = [each for each in convicted.accused if each.vouched_by]
     assert accused.fingerprint == enrolment.fingerprint
-    assert accused.vouched == ("civil-affairs", "health", "housing")
-    assert accused.words[-2:] == (
-        f"The node came with the enrolment of fingerprint {enrolment.fingerprint}, which "
+    assert accused.vouched_by == ("civil-affairs", "health", "housing")
+    assert accused.sentences[-2:] == (
+        f"The node joined with the enrolment of fingerprint {enrolment.fingerprint}, which "
         "civil-affairs, health, housing admitted as fisheries.",
         "Compare it with fisheries by telephone: if it is not theirs, those who admitted it gave "
         "it that name.",
@@ -385,7 +385,7 @@ def test_a_department_that_joined_later_is_named_by_founders_word(trunk: Branch)
         spoilt = json.loads(data)
         spoilt["admissions"][0]["leaves"] = leaves
         compact = json.dumps(spoilt, separators=(",", ":")).encode()
-        with pytest.raises(ProofRefused):
+        with pytest.raises(InvalidProof):
             check_evidence(msgspec.json.format(compact, indent=1) + b"\n", trunk.genesis)
 
 
@@ -397,7 +397,7 @@ def test_half_of_the_founders_cannot_vouch_for_anybody(trunk: Branch) -> None:
     one, other = forked_by(base, "fisheries")
     data, departments = evidence_against_both(one, other)
     assert departments == ("health",)
-    assert check_evidence(data, trunk.genesis).vouched == ()
+    assert check_evidence(data, trunk.genesis).vouched_departments == ()
 
 
 def test_no_founder_can_be_given_a_node_by_a_false_admission(trunk: Branch) -> None:
@@ -417,5 +417,5 @@ def test_no_founder_can_be_given_a_node_by_a_false_admission(trunk: Branch) -> N
         for name in names[1:]
     ]
     words = [record.leaf_bytes for record in (proposal, *ballots)]
-    with pytest.raises(Malformed, match="genesis names the department already"):
-        admitted(words, genesis)
+    with pytest.raises(Malformed, match="the department is already in the genesis"):
+        verify_admission(words, genesis)

@@ -21,5 +21,5 @@ def test_a_block_with_the_highest_compression_ratio_is_accepted() -> None:
     ],
 )
 def test_an_invalid_block_is_rejected(block: bytes, message: str) -> None:
-    with pytest.raises(leveldb_files._Broken, match=message):
+    with pytest.raises(leveldb_files._ParseError, match=message):
         leveldb_files._decompress(block)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from audit.sources import leveldb
 from audit.sources.directory import DirectorySource
-from audit.sources.leveldb_files import read_live
+from audit.sources.leveldb_files import read_live_files
 
 
 def test_a_table_that_was_written_after_the_manifest_is_never_overwritten(tmp_path: Path) -> None:
@@ -20,5 +20,5 @@ def test_a_table_that_was_written_after_the_manifest_is_never_overwritten(tmp_pa
         path.write_bytes(b"a table of the open store")
     with DirectorySource(store, check=False, copy_to=tmp_path) as source:
         assert source.get(b"turn") == b"1"
-    assert read_live(store).tables
+    assert read_live_files(store).tables
     assert {path.read_bytes() for path in later} == {b"a table of the open store"}

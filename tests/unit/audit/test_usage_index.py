@@ -16,7 +16,7 @@ from support.leveldb_ledger import RIGHT, TAG_KEY, Recorder, dataset, grant_requ
 from audit import usage_index
 from audit.proofs.build import Prover, Unprovable
 from audit.proofs.check import check_proof
-from audit.proofs.format import IndexesStatement, ProofRefused, parse_proof
+from audit.proofs.format import IndexesStatement, InvalidProof, parse_proof
 from audit.usage_index import (
     Due,
     LeftOut,
@@ -39,7 +39,13 @@ from contracts.catalogue import DatasetOffer, Description, Field
 from contracts.grants import GrantApprove, GrantDefer
 from contracts.registry import CONTRACTS
 from contracts.subjects import SubjectsKey, subject_tag
-from contracts.usage_index import COVERED, SubjectsIndex, SubjectsRecount, index_of, untagged_key
+from contracts.usage_index import (
+    COVERED_GRANTS_KEY,
+    SubjectsIndex,
+    SubjectsRecount,
+    get_index,
+    untagged_key,
+)
 from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.errors import Malformed, ProofMismatch
@@ -48,7 +54,7 @@ from ledger.vrf import VrfKey
 from node.replica import ports
 from node.storage.leveldb import StateView
 
-CITY = Consortium(("health", "housing"), voter_count=1, settings=(("index-every-ms", 1_000),))
+CITY = Consortium(("health", "housing"), voter_count=1, settings=(("index-interval-ms", 1_000),))
 
 UNTIL_MS = START_MS + 12_000
 """The end of the index: all receipts of `Registry.answer` are earlier."""
@@ -162,7 +168,7 @@ def test_another_department_finds_one_use_of_ten_thousand_that_is_left_out(
     counted = result(own.get)
     assert counted != (root, unopened)
     registry.write("housing", ("subjects.recount", SubjectsRecount("health", UNTIL_MS, *counted)))
-    known = index_of(StateView(registry.recorder.store), "health", UNTIL_MS)
+    known = get_index(StateView(registry.recorder.store), "health", UNTIL_MS)
     assert known is not None
     assert (known.confirmed, known.differing) == ((), ("housing",))
 
@@ -177,16 +183,19 @@ def test_another_department_finds_one_use_of_ten_thousand_that_is_left_out(
     shown = found.tagged
     assert int.from_bytes(found.use[32:], "big") == 321
     assert shown.key == grant_id + tag_of(grant_id, 4_321 % 700)
-    assert len(shown.uses) == uses_of(own.get, shown.key).uses.count - 1
+    assert len(shown.uses) == uses_of(own.get, shown.key).accesses.count - 1
     assert len(asked) < 50, "it asks for the pages on one way, not for the whole index"
     with pytest.raises(ProofMismatch):
         shown.check(counted[0])
     opened = registry.opened[hidden]
-    file = registry.prover().left_out("health", UNTIL_MS, found, opened)
-    assert "health published a wrong index of uses" in check_proof(file, CITY.genesis_file).words[0]
+    file = registry.prover().omission("health", UNTIL_MS, found, opened)
+    assert (
+        "health published a wrong index of uses"
+        in check_proof(file, CITY.genesis_file).sentences[0]
+    )
     with pytest.raises(Unprovable):
         kept = found._replace(use=shown.uses[0])
-        registry.prover().left_out("health", UNTIL_MS, kept, opened)
+        registry.prover().omission("health", UNTIL_MS, kept, opened)
 
 
 class Shown:
@@ -387,7 +396,7 @@ def test_nobody_can_accuse_a_provider_that_could_not_show_the_tags(registry: Reg
     ):
         accusation = LeftOut(use, tagged, untagged)
         with pytest.raises(Unprovable, match=why):
-            registry.prover().left_out("health", UNTIL_MS, accusation, opened)
+            registry.prover().omission("health", UNTIL_MS, accusation, opened)
 
 
 def test_a_receipt_whose_tags_are_not_shown_is_counted_and_has_a_key_of_its_own(
@@ -402,12 +411,12 @@ def test_a_receipt_whose_tags_are_not_shown_is_counted_and_has_a_key_of_its_own(
     assert result(store.get)[1] == 2
     [line] = registry.due({})
     keys = [untagged_key(grant_id, use) for use, _ in line.receipts]
-    assert [uses_of(store.get, key).uses.count for key in keys] == [0, 1, 1, 0, 0]
+    assert [uses_of(store.get, key).accesses.count for key in keys] == [0, 1, 1, 0, 0]
 
 
 def test_a_dataset_that_is_carried_elsewhere_hides_no_use(registry: Registry) -> None:
     described = Description("Carried", "", (Field("id_number", "text", "who"),), "id_number")
-    offer = DatasetOffer("carried", "personal", "conditional", True, carried="elsewhere")
+    offer = DatasetOffer("carried", "personal", "conditional", True, delivery="external")
     published = CITY.record("health", "dataset.publish", offer, document=encode(described))
     registry.write("health", published)
     wanted = grant_request(CITY, "housing", "health", "carried")
@@ -459,12 +468,14 @@ def test_a_persons_whole_list_is_checked_against_the_grants_of_the_index(
     root, _ = result(store.get)
     registry.recorder.clock.time_ms = UNTIL_MS
     registry.write("health", ("subjects.index", SubjectsIndex(UNTIL_MS, root, 0)))
-    known = index_of(StateView(ledger), "health", UNTIL_MS)
+    known = get_index(StateView(ledger), "health", UNTIL_MS)
     found = [
         UnderGrant(persons_uses(store.get, key, grant_id, 1, "ada"), ((),), (True,))
         for grant_id in grants
     ]
-    whole = ShownUses(UNTIL_MS, proven_uses(store.get, COVERED), ("ada",), (tuple(found),))
+    whole = ShownUses(
+        UNTIL_MS, proven_uses(store.get, COVERED_GRANTS_KEY), ("ada",), (tuple(found),)
+    )
     assert whole.check(["ada"], known) == set()
     less = msgspec.structs.replace(whole, uses=((found[0],),))
     assert less.check(["ada"], known) == {(grants[1], 1)}, "the ledger has to show a lost key"
@@ -509,5 +520,5 @@ def test_the_indexes_of_all_departments_are_proven_together(registry: Registry) 
     content = parse_proof(proof)
     assert isinstance(content.statement, IndexesStatement)
     fewer = msgspec.structs.replace(content.statement, indexes=content.statement.indexes[:1])
-    with pytest.raises(ProofRefused, match="not of all departments"):
+    with pytest.raises(InvalidProof, match="departments with a usage index is incomplete"):
         check_proof(msgspec.structs.replace(content, statement=fewer).to_json(), CITY.genesis_file)

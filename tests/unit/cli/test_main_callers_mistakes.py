@@ -37,7 +37,7 @@ class Alone(BaseHTTPRequestHandler):
     keys: ClassVar[list[str]] = []
 
     def do_GET(self) -> None:
-        self._answer(200, {"waits_for": "registry and tax-office are not connected"})
+        self._answer(200, {"not_ready_reason": "registry and tax-office are not connected"})
 
     def do_POST(self) -> None:
         self.rfile.read(int(self.headers["Content-Length"]))
@@ -105,7 +105,7 @@ def test_an_empty_id_is_wrong_usage(words: tuple[str, ...]) -> None:
 
 
 def test_what_is_no_token_is_said_and_never_shown(tmp_path: Path) -> None:
-    told(called("node", "status", token=""), "there is no token", "Give --token or set")
+    told(called("node", "status", token=""), "there is no token", "Pass --token or set")
     for token in ("é", "cct_a cct_b", "cct_a\n"):
         told(called("node", "status", token=token), "what was given is no token", "Give the one")
     file = tmp_path / "token"
@@ -115,7 +115,7 @@ def test_what_is_no_token_is_said_and_never_shown(tmp_path: Path) -> None:
     for data in (b"", b"cct_a\ncct_b\n", b"cct_a\xff"):
         file.write_bytes(data)
         done = called("node", "status", token=f"@{file}")
-        told(done, f"the token's file {file} is no token", "Give the one word")
+        told(done, f"the token file {file} is not a valid token", "Pass the token exactly")
         assert "cct_a" not in done.output
 
 

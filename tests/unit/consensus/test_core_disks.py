@@ -63,7 +63,7 @@ def test_r47_a_leader_whose_disk_stalls_stops_leading_and_another_takes_over() -
     leader = cluster.elect(A)
     leader.disk_works = False
     cluster.tick(5)
-    leader.raft.abdicate()
+    leader.raft.step_down()
     cluster.settle()
     assert (leader.raft.role, leader.raft.term, leader.raft.vote) == (Role.FOLLOWER, 1, A)
     cluster.tick(30)
@@ -95,7 +95,7 @@ def test_r53_a_proposal_is_refused_or_its_fate_is_open() -> None:
         index = leader.raft.propose(b"x")
         assert index == 2
         cluster.settle()
-        leader.raft.abdicate()
+        leader.raft.step_down()
         cluster.heal()
         cluster.tick(40)
         new = cluster.until_leader()

@@ -21,7 +21,7 @@ from support.raft_cluster import (
 
 from consensus import Configuration, HardState, Role, Settings
 from consensus import messages as m
-from consensus.elections import LATE_WAITS, VoteCount, is_opened
+from consensus.elections import FALLBACK_TIMEOUTS, VoteCount, has_majority_consent
 
 NO_PRE_VOTE = Settings(pre_vote=False)
 BARE = Settings(pre_vote=False, check_quorum=False)
@@ -82,7 +82,7 @@ def test_r3_stepping_down_within_the_term_keeps_the_vote(role: Role) -> None:
     if role is Role.LEADER:
         node.hear(B, m.VoteReply(1, True))
         assert node.raft.role is role
-        node.raft.abdicate()
+        node.raft.step_down()
     else:
         node.hear(B, m.Heartbeat(1, 0, 0))
     assert (node.raft.role, node.raft.term, node.raft.vote) == (Role.FOLLOWER, 1, A)
@@ -349,7 +349,7 @@ def test_while_voters_change_a_majority_of_either_set_opens_a_term() -> None:
     joint = Configuration((A, B, C), (C, D, E))
     judge = Node(A).proposals
     for signers, opens in (((A, B), True), ((D, E), True), ((A, D), False), ((C,), False)):
-        assert is_opened(4, consents(4, *signers), joint, judge) is opens
+        assert has_majority_consent(4, consents(4, *signers), joint, judge) is opens
 
 
 @pytest.mark.parametrize("term", [4, 1_000_000, 2**63 - 1])
@@ -420,7 +420,7 @@ def test_a_candidate_whose_clock_is_ahead_gets_neither_pre_vote_nor_vote() -> No
 def test_a_candidate_whose_clock_is_behind_has_to_wait_until_nobody_else_comes() -> None:
     node = Node(B, term=4, draw=0)
     pre_vote = m.PreVoteRequest(4, 0, 0, -1)
-    for _ in range(LATE_WAITS):
+    for _ in range(FALLBACK_TIMEOUTS):
         assert node.hear(C, pre_vote) == [(C, m.PreVoteReply(4, False))]
         node.ticks(10)
     assert node.hear(C, pre_vote) == [(C, agreed(B, 4))]
@@ -429,7 +429,7 @@ def test_a_candidate_whose_clock_is_behind_has_to_wait_until_nobody_else_comes()
 
 def test_a_leader_that_is_heard_makes_a_candidate_whose_clock_is_behind_wait_anew() -> None:
     node = Node(B, term=4, draw=0)
-    node.ticks(10 * LATE_WAITS)
+    node.ticks(10 * FALLBACK_TIMEOUTS)
     node.hear(A, m.Heartbeat(5, 0, 0))
     node.ticks(10)
     assert node.hear(C, m.PreVoteRequest(5, 0, 0, -1)) == [(C, m.PreVoteReply(5, False))]
@@ -437,9 +437,9 @@ def test_a_leader_that_is_heard_makes_a_candidate_whose_clock_is_behind_wait_ane
 
 def test_who_led_makes_a_candidate_whose_clock_is_behind_wait_anew() -> None:
     node = Node(A, draw=0)
-    node.ticks(10 * LATE_WAITS)
+    node.ticks(10 * FALLBACK_TIMEOUTS)
     node.lead()
-    node.raft.abdicate()
+    node.raft.step_down()
     term = node.raft.term
     refused = [(C, m.VoteReply(term + 1, False))]
     assert node.hear(C, m.VoteRequest(term + 1, 9, 9, -1)) == refused

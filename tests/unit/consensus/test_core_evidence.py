@@ -414,7 +414,7 @@ def test_a6_over_all_its_terms_a_node_signs_one_proposal_for_one_term_and_index(
         if number % 2:
             node.hear(C, m.VoteReply(node.raft.term + 3, False))
         else:
-            node.raft.abdicate()
+            node.raft.step_down()
         for term, index, data in node.proposals.signed:
             assert signed.setdefault((term, index), data) == data
         if number == 3:

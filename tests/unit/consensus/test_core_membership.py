@@ -23,7 +23,7 @@ from consensus import Configuration, ProgressState, ProposalRefused, Raft, Role,
 from consensus import messages as m
 from consensus.leader import Leader
 from consensus.memory import MemoryStorage, UnsignedProposals
-from consensus.types import is_lost, is_majority, is_quorum, quorum_index
+from consensus.types import is_majority, is_quorum, is_quorum_impossible, quorum_index
 
 LEARNING = Configuration((A, B, C), (), (D, E))
 JOINT = Configuration((A, B, C), (C, D, E))
@@ -60,7 +60,7 @@ def test_while_joint_a_quorum_is_a_majority_of_each_set(
 ) -> None:
     assert is_quorum(JOINT, set(agreeing)) is expected
     others = set(JOINT.voting) - set(agreeing)
-    assert is_lost(JOINT, others) is not expected
+    assert is_quorum_impossible(JOINT, others) is not expected
 
 
 def test_a_majority_is_more_than_half_and_nothing_is_no_majority() -> None:
@@ -324,7 +324,7 @@ def test_r31_a_leader_that_leaves_commits_without_itself_and_hands_over() -> Non
 def test_r31_a_leader_that_leaves_and_keeps_leading_is_replaced(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Leader, "_votes", True)
+    monkeypatch.setattr(Leader, "_is_voter", True)
     cluster = changing(JOINT_A_LEAVES, WITHOUT_A_SERVED)
     for step in ("enter", "leave"):
         cluster.change(cluster[A], step)
@@ -473,7 +473,7 @@ def test_r35_a_node_that_is_to_leave_votes_until_the_step_has_executed() -> None
     """R35. A node stops while it still votes."""
     cluster = changing(JOINT_A_LEAVES, WITHOUT_A_SERVED)
     cluster.change(cluster[A], "enter")
-    cluster[A].raft.abdicate()
+    cluster[A].raft.step_down()
     cluster.down |= {C, E}
     cluster.tick(40)
     assert cluster.until_leader().node_id in (A, B, D)
@@ -645,7 +645,7 @@ def test_r54_a_new_voter_that_has_to_lead_hands_over_to_a_voter_that_all_know() 
     cluster.down |= {A, B}
     cluster.tick(60)
     cluster.down.clear()
-    cluster[A].raft.abdicate()
+    cluster[A].raft.step_down()
     forget_leader(cluster[B].raft)
     cluster[D].raft.campaign()
     cluster.settle()

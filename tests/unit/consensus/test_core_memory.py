@@ -38,7 +38,7 @@ def test_a_write_adds_replaces_and_cuts_at_both_ends() -> None:
 def test_proposals_without_signatures_accept_everything_and_chain_their_hashes() -> None:
     proposals = UnsignedProposals()
     assert proposals.sign(term=1, index=2, previous_hash=NO_HASH, data=b"x") == b""
-    assert (proposals.sign_term(1), proposals.seal(term=1, index=0)) == (b"", b"")
+    assert (proposals.sign_term(1), proposals.mac(term=1, index=0)) == (b"", b"")
     entry = LogEntry(258, 772, b"data", A, b"")
     before = bytes(range(32))
     text = before + bytes([0] * 6 + [1, 2]) + bytes([0] * 6 + [3, 4]) + b"data"
@@ -67,7 +67,7 @@ def test_each_kind_of_message_goes_to_a_peer_of_a_version_that_knows_it() -> Non
     second = (m.TimeoutNow(1), m.SnapshotOffer(1, 2, 1, NO_HASH))
     for message in (*first, *second):
         assert m.for_version(message, 2) is message
-        assert m.since(type(message)) == (1 if message in first else 2)
+        assert m.min_version(type(message)) == (1 if message in first else 2)
     for message in first:
         assert m.for_version(message, 1) is message
     for message in second:

@@ -63,18 +63,18 @@ def test_where_logs_may_agree_is_the_newest_entry_of_no_later_term(
 ) -> None:
     log = log_of(1, 1, 2, 4, 4, commit=2)
     expected = point(FIVE_ENTRIES, found) if found else START
-    assert log.newest_at_most(index=index, term=term) == expected
+    assert log.find_conflict_by_term(index=index, term=term) == expected
     log.compact(2)
     if found >= 2:
-        assert log.newest_at_most(index=index, term=term) == expected
+        assert log.find_conflict_by_term(index=index, term=term) == expected
 
 
 def test_a_log_that_was_compacted_agrees_at_its_beginning_at_the_earliest() -> None:
     log = log_of(1, 1, 2, 4, 4, commit=3)
     log.compact(3)
-    assert log.newest_at_most(index=5, term=1) == point(FIVE_ENTRIES, 3)
-    assert log.newest_at_most(index=1, term=9) == point(FIVE_ENTRIES, 3)
-    assert log.newest_at_most(index=4, term=4) == point(FIVE_ENTRIES, 4)
+    assert log.find_conflict_by_term(index=5, term=1) == point(FIVE_ENTRIES, 3)
+    assert log.find_conflict_by_term(index=1, term=9) == point(FIVE_ENTRIES, 3)
+    assert log.find_conflict_by_term(index=4, term=4) == point(FIVE_ENTRIES, 4)
     assert log.last_term == 4
 
 
@@ -99,7 +99,7 @@ def test_what_the_log_forbids() -> None:
     for first in (2, 4):
         with pytest.raises(AssertionError, match="^a committed entry is never removed$"):
             log.truncate(first)
-    with pytest.raises(AssertionError, match="^only what the log holds can be committed$"):
+    with pytest.raises(AssertionError, match="^only entries in the log can be committed$"):
         log.commit_to(4)
     with pytest.raises(AssertionError, match="^no batch is in flight$"):
         log.written()
@@ -224,15 +224,15 @@ def test_messages_leave_when_what_they_rest_on_has_landed() -> None:
     outbox.send_durably(C, hello, one)
     outbox.send_durably(A, hello, two)
     assert (outbox.take(), outbox.durable) == ((), HardState())
-    outbox.landed()
+    outbox.written()
     assert outbox.take() == (OutgoingMessage(B, hello), OutgoingMessage(C, hello))
     assert outbox.durable == one
     outbox.take_unwritten(two)
-    outbox.landed()
+    outbox.written()
     assert outbox.take() == (OutgoingMessage(A, hello),)
     assert outbox.take_unwritten(two) is None
     with pytest.raises(AssertionError, match="^nothing is being written$"):
-        outbox.landed()
+        outbox.written()
 
 
 def test_a_write_of_entries_alone_leaves_the_durable_hard_state() -> None:
@@ -242,7 +242,7 @@ def test_a_write_of_entries_alone_leaves_the_durable_hard_state() -> None:
     log.append(made(1))
     assert outbox.take_unwritten(hard) == Unwritten(None, None, tuple(made(1)), 1)
     outbox.send_durably(B, m.HeartbeatReply(4, 0), HardState(4, None, 0))
-    outbox.landed()
+    outbox.written()
     assert (outbox.durable, outbox.take()) == (hard, ())
 
 
@@ -259,9 +259,9 @@ def test_a_commit_index_is_written_and_holds_no_message_back() -> None:
 def test_versions_are_learned_and_the_newest_is_assumed() -> None:
     outbox = Outbox(Log(MemoryStorage(), commit=0, cached_bytes_max=1), HardState())
     now = m.TimeoutNow(1, b"")
-    assert outbox.understands(B, m.TimeoutNow)
-    outbox.learn_version(B, 1)
-    assert not outbox.understands(B, m.TimeoutNow) and outbox.understands(B, m.Append)
+    assert outbox.supports(B, m.TimeoutNow)
+    outbox.set_version(B, 1)
+    assert not outbox.supports(B, m.TimeoutNow) and outbox.supports(B, m.Append)
     outbox.send(B, now)
     outbox.send(C, now)
     outbox.send_durably(B, now, HardState())

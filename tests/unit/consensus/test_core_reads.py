@@ -282,7 +282,7 @@ def test_rounds_begin_anew_with_each_term_of_leading() -> None:
     node = committed_leader()
     node.raft.read_index(1)
     node.settle()
-    node.raft.abdicate()
+    node.raft.step_down()
     node.settle()
     node.lead()
     node.acknowledge(B, 2)

@@ -20,7 +20,7 @@ from support.raft_cluster import (
 
 from consensus import EntryPoint, LogEntry, ProgressState, Role, SnapshotRequest
 from consensus import messages as m
-from consensus.follower import AppendOutcome, FollowerAnswer, receive_append
+from consensus.follower import AppendOutcome, AppendStatus, receive_append
 from consensus.log import Log
 from consensus.memory import MemoryStorage
 from consensus.ready import Equivocation, ReplacementRefused
@@ -309,13 +309,13 @@ def test_an_append_of_what_is_all_there_matches_to_its_end() -> None:
     received = receive_append(
         log, SignedProposals(B), A, appended(LONG, term=1, previous=2, last=5)
     )
-    assert received == AppendOutcome(FollowerAnswer.MATCHED, 5)
+    assert received == AppendOutcome(AppendStatus.MATCHED, 5)
 
 
 def test_what_is_not_taken_is_ignored() -> None:
     entries = {each.entry.index: each for each in LONG}
     kept = MemoryStorage(entries=entries, last=9)
-    ignored = AppendOutcome(FollowerAnswer.IGNORED)
+    ignored = AppendOutcome(AppendStatus.IGNORED)
     forged = LogEntry(1, 3, b"x", A, b"forged")
     good, foreign = (
         SignedProposals(name).sign(term=2, index=3, previous_hash=LONG[1].hash, data=b"x")
@@ -335,11 +335,11 @@ def test_what_is_not_taken_is_ignored() -> None:
     signature = SignedProposals(A).sign(term=1, index=5, previous_hash=LONG[3].hash, data=b"other")
     second = LogEntry(1, 5, b"other", A, signature)
     received = receive_append(log, SignedProposals(B), A, m.Append(1, 4, 1, (second,), 0))
-    assert (received.answer, received.index) == (FollowerAnswer.IGNORED, 0)
+    assert (received.status, received.index) == (AppendStatus.IGNORED, 0)
     assert [type(found) for found in received.evidence] == [Equivocation]
     third = LogEntry(2, 3, b"x", A, good)
     received = receive_append(log, SignedProposals(B), A, m.Append(2, 2, 1, (third,), 0))
-    assert (received.answer, received.index) == (FollowerAnswer.IGNORED, 0)
+    assert (received.status, received.index) == (AppendStatus.IGNORED, 0)
     assert [type(found) for found in received.evidence] == [ReplacementRefused]
 
 

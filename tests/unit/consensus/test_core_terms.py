@@ -204,7 +204,7 @@ def test_whoever_steps_back_waits_a_whole_election_timeout(role: Role) -> None:
     node.ticks(5)
     if role is Role.LEADER:
         node.hear(B, m.VoteReply(1, True))
-        node.raft.abdicate()
+        node.raft.step_down()
     else:
         refusal = m.PreVoteReply if role is Role.PRE_CANDIDATE else m.VoteReply
         node.hear(B, refusal(node.raft.term, False))
@@ -320,10 +320,10 @@ def test_a_leader_that_campaigns_goes_on_leading() -> None:
 def test_abdicating_is_for_leaders_and_others_may_be_elected_at_once() -> None:
     node = Node(B)
     node.hear(A, m.Heartbeat(1, 0, 0))
-    node.raft.abdicate()
+    node.raft.step_down()
     assert node.raft.leader == A
     cluster = Cluster()
-    cluster.elect(A).raft.abdicate()
+    cluster.elect(A).raft.step_down()
     assert (cluster[A].raft.role, cluster[A].raft.leader) == (Role.FOLLOWER, None)
     cluster.tick(30)
     assert cluster.until_leader().raft.term == 2
@@ -348,14 +348,14 @@ def test_without_pre_vote_a_higher_term_is_taken_over_from_everything() -> None:
 
 def test_who_promises_something_seals_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        SignedProposals, "seal", lambda self, *, term, index: digest(self.node_id, term, index)
+        SignedProposals, "mac", lambda self, *, term, index: digest(self.node_id, term, index)
     )
     node = Node(B)
     log = made(2)
     (vote,) = of(m.VoteReply, node.hear(A, m.VoteRequest(2, 0, 0, 0)))
     (copy,) = of(m.AppendReply, node.hear(A, appended(log, term=2, previous=0)))
     (own, _) = of(m.VoteRequest, node.hear(A, m.TimeoutNow(2, consents(3, A, C))))
-    assert (vote.seal, copy.seal, own.seal) == (digest(B, 2, 0), digest(B, 2, 1), digest(B, 3, 0))
+    assert (vote.mac, copy.mac, own.mac) == (digest(B, 2, 0), digest(B, 2, 1), digest(B, 3, 0))
 
 
 def test_settings_are_checked() -> None:

@@ -63,7 +63,7 @@ def test_r13_a_transfer_sends_the_target_what_it_lacks() -> None:
     node.hear(B, m.HeartbeatReply(1, 0))
     progress = node.raft.progress(B)
     assert progress is not None
-    progress.heard()
+    progress.on_heartbeat_reply()
     assert node.raft.transfer(B) is None
     (append,) = of(m.Append, node.settle(), B)
     assert [entry.data for entry in append.entries] == [b"x"]
@@ -290,7 +290,7 @@ def test_who_cannot_check_the_consents_of_a_term_is_told_of_it_once_a_heartbeat(
     cluster.isolate(C)
     cluster.change(leader, "enter")
     cluster.change(leader, "leave")
-    leader.raft.abdicate()
+    leader.raft.step_down()
     cluster.down.add(B)
     cluster.elect(A)
     cluster.heal()
@@ -318,7 +318,7 @@ def test_a_peer_is_told_only_what_its_version_knows() -> None:
     plain = m.Heartbeat(1, 2, 3)
     assert m.for_version(plain, 1) == plain
     assert (m.PROTOCOL_VERSIONS, m.PROTOCOL_VERSION) == ((1, 2), 2)
-    assert (m.since(m.TimeoutNow), m.since(m.Append)) == (2, 1)
+    assert (m.min_version(m.TimeoutNow), m.min_version(m.Append)) == (2, 1)
 
 
 def test_in_a_mixed_cluster_leadership_moves_between_those_who_know_how() -> None:

@@ -7,7 +7,7 @@ from support.raft_cluster import FIVE, ONE, A, B, C, Cluster, D, E, Node, append
 
 from consensus import Configuration, PeerProgress, ProgressState, ProposalRefused, Role, Settings
 from consensus import messages as m
-from consensus.leader import AGAIN_BYTES_MAX, PROBE_BYTES, QUIET_BYTES, QUIET_HEARTBEATS
+from consensus.leader import PROBE_BYTES, QUIET_BYTES, QUIET_HEARTBEATS, RESENT_BYTES_MAX
 
 LONG = made(1, 1, 1, 1, 1, 1, 1, 1, 1)
 
@@ -156,7 +156,7 @@ def test_r23_entries_that_are_sent_again_go_on_with_the_next_tick() -> None:
     node.lead()
     node.acknowledge(B, 1)
     for _ in range(2):
-        node.propose(bytes(AGAIN_BYTES_MAX))
+        node.propose(bytes(RESENT_BYTES_MAX))
         node.settle()
     node.raft.reconnected(B)
     node.settle()
@@ -168,7 +168,7 @@ def test_r23_a_tick_sends_no_large_entry_again_to_a_peer_that_does_not_answer() 
     node = Node(A)
     node.lead()
     node.acknowledge(B, 1)
-    node.propose(bytes(AGAIN_BYTES_MAX))
+    node.propose(bytes(RESENT_BYTES_MAX))
     node.settle()
     node.raft.reconnected(B)
     node.settle()
@@ -194,7 +194,7 @@ def test_r23_old_entries_count_as_sent_again_if_a_new_one_follows_them() -> None
         sent += node.hear(D, m.AppendRefused(node.raft.term, last, 1, node.raft.term, True))
         appends = of(m.Append, sent, D)
         size_bytes += sum(len(entry.data) for each in appends for entry in each.entries)
-    assert AGAIN_BYTES_MAX <= size_bytes < 2 * AGAIN_BYTES_MAX
+    assert RESENT_BYTES_MAX <= size_bytes < 2 * RESENT_BYTES_MAX
 
 
 def test_r23_a_learner_gets_every_heartbeat_only_while_it_is_probed() -> None:
@@ -446,16 +446,16 @@ def test_r27_ten_thousand_conflicting_entries_of_fifty_terms_meet_in_as_many_rou
 def test_a_window_is_full_at_its_limits() -> None:
     progress = PeerProgress(next_index=1)
     assert progress.may_send(messages_max=1, bytes_max=1)
-    progress.sent(last_index=1, size_bytes=10)
+    progress.on_sent(last_index=1, size_bytes=10)
     assert (progress.next, list(progress.in_flight)) == (1, [(1, 10)])
     assert not progress.may_send(messages_max=1, bytes_max=1)
-    progress.acknowledged(1)
-    progress.sent(last_index=3, size_bytes=10)
+    progress.on_acknowledged(1)
+    progress.on_sent(last_index=3, size_bytes=10)
     assert not progress.may_send(messages_max=1, bytes_max=100)
     assert not progress.may_send(messages_max=9, bytes_max=10)
     assert progress.may_send(messages_max=2, bytes_max=11)
-    progress.sent(last_index=4, size_bytes=5)
-    progress.acknowledged(3)
+    progress.on_sent(last_index=4, size_bytes=5)
+    progress.on_acknowledged(3)
     assert (progress.in_flight_bytes, progress.next, progress.match) == (5, 5, 3)
     progress.offer(9)
     assert (progress.flow, progress.in_flight_bytes, progress.offered) == (
@@ -464,23 +464,23 @@ def test_a_window_is_full_at_its_limits() -> None:
         9,
     )
     assert not progress.may_send(messages_max=9, bytes_max=100)
-    assert not progress.refused(previous_index=4, agree_index=1)
+    assert not progress.on_rejected(previous_index=4, agree_index=1)
 
 
 def test_answers_alone_do_not_make_a_leader_send_its_window_over_and_over() -> None:
     progress = PeerProgress(next_index=1)
     sent = 0
     for _ in range(1_000):
-        progress.acknowledged(0)
-        while progress.may_send(messages_max=8, bytes_max=8 * AGAIN_BYTES_MAX):
-            sent += AGAIN_BYTES_MAX // 4
-            progress.sent(last_index=progress.next, size_bytes=AGAIN_BYTES_MAX // 4)
-        progress.refused(previous_index=progress.next - 1, agree_index=0)
-    assert sent <= 3 * AGAIN_BYTES_MAX
-    assert progress.next <= progress.reached
+        progress.on_acknowledged(0)
+        while progress.may_send(messages_max=8, bytes_max=8 * RESENT_BYTES_MAX):
+            sent += RESENT_BYTES_MAX // 4
+            progress.on_sent(last_index=progress.next, size_bytes=RESENT_BYTES_MAX // 4)
+        progress.on_rejected(previous_index=progress.next - 1, agree_index=0)
+    assert sent <= 3 * RESENT_BYTES_MAX
+    assert progress.next <= progress.highest_sent
     progress.tick()
-    assert progress.heard()
-    assert progress.may_send(messages_max=8, bytes_max=8 * AGAIN_BYTES_MAX)
+    assert progress.on_heartbeat_reply()
+    assert progress.may_send(messages_max=8, bytes_max=8 * RESENT_BYTES_MAX)
 
 
 def everything(progress: PeerProgress) -> tuple[object, ...]:
@@ -492,21 +492,21 @@ def everything(progress: PeerProgress) -> tuple[object, ...]:
 def test_every_state_begins_with_nothing_under_way() -> None:
     progress = PeerProgress(next_index=5)
     assert everything(progress) == (0, 5, ProgressState.PROBE, [], 0, 0, 0, 0)
-    progress.sent(last_index=5, size_bytes=9)
-    progress.heard()
+    progress.on_sent(last_index=5, size_bytes=9)
+    progress.on_heartbeat_reply()
     assert everything(progress) == (0, 5, ProgressState.PROBE, [], 0, 0, 0, 0)
-    progress.acknowledged(7)
+    progress.on_acknowledged(7)
     assert everything(progress) == (7, 8, ProgressState.REPLICATE, [], 0, 0, 0, 0)
-    progress.acknowledged(9)
+    progress.on_acknowledged(9)
     assert everything(progress) == (9, 10, ProgressState.REPLICATE, [], 0, 0, 0, 0)
-    assert not progress.refused(previous_index=9, agree_index=1)
+    assert not progress.on_rejected(previous_index=9, agree_index=1)
     assert everything(progress) == (9, 10, ProgressState.REPLICATE, [], 0, 0, 0, 0)
-    progress.sent(last_index=10, size_bytes=9)
-    progress.heard()
-    progress.lost()
+    progress.on_sent(last_index=10, size_bytes=9)
+    progress.on_heartbeat_reply()
+    progress.become_probe()
     assert everything(progress) == (9, 10, ProgressState.PROBE, [], 0, 0, 0, 0)
-    progress.sent(last_index=10, size_bytes=9)
-    progress.lost()
+    progress.on_sent(last_index=10, size_bytes=9)
+    progress.become_probe()
     assert everything(progress) == (9, 10, ProgressState.PROBE, [], 0, 0, 0, 0)
     progress.offer(12)
     assert everything(progress) == (9, 13, ProgressState.SNAPSHOT, [], 0, 0, 0, 12)
@@ -514,48 +514,48 @@ def test_every_state_begins_with_nothing_under_way() -> None:
 
 def test_a_late_ack_does_not_end_probing() -> None:
     progress = PeerProgress(next_index=9)
-    progress.acknowledged(6)
-    progress.lost()
+    progress.on_acknowledged(6)
+    progress.become_probe()
     assert (progress.flow, progress.next) == (ProgressState.PROBE, 7)
-    progress.acknowledged(5)
+    progress.on_acknowledged(5)
     assert (progress.flow, progress.match) == (ProgressState.PROBE, 6)
-    progress.acknowledged(6)
+    progress.on_acknowledged(6)
     assert progress.flow is ProgressState.REPLICATE
 
 
 def test_a_refusal_in_probe_answers_the_newest_probe_only() -> None:
     progress = PeerProgress(next_index=9)
-    assert not progress.refused(previous_index=7, agree_index=3)
-    assert not progress.refused(previous_index=9, agree_index=3)
-    progress.sent(last_index=9, size_bytes=1)
-    assert progress.refused(previous_index=8, agree_index=3)
+    assert not progress.on_rejected(previous_index=7, agree_index=3)
+    assert not progress.on_rejected(previous_index=9, agree_index=3)
+    progress.on_sent(last_index=9, size_bytes=1)
+    assert progress.on_rejected(previous_index=8, agree_index=3)
     assert (progress.next, list(progress.in_flight)) == (4, [])
-    assert progress.refused(previous_index=3, agree_index=3)
+    assert progress.on_rejected(previous_index=3, agree_index=3)
     assert progress.next == 3
-    progress.acknowledged(1)
-    progress.lost()
-    assert not progress.refused(previous_index=1, agree_index=0)
+    progress.on_acknowledged(1)
+    progress.become_probe()
+    assert not progress.on_rejected(previous_index=1, agree_index=0)
     assert (progress.next, progress.flow) == (2, ProgressState.PROBE)
 
 
 def test_whoever_was_sent_or_said_something_just_now_is_not_asked() -> None:
     progress = PeerProgress(next_index=1)
-    progress.acknowledged(1)
-    progress.sent(last_index=2, size_bytes=1)
-    progress.sent(last_index=3, size_bytes=1)
-    assert not any(progress.heard() for _ in range(QUIET_HEARTBEATS - 1))
-    progress.acknowledged(2)
-    assert not any(progress.heard() for _ in range(QUIET_HEARTBEATS - 1))
-    progress.sent(last_index=4, size_bytes=1)
-    assert not any(progress.heard() for _ in range(QUIET_HEARTBEATS - 1))
-    assert progress.heard()
+    progress.on_acknowledged(1)
+    progress.on_sent(last_index=2, size_bytes=1)
+    progress.on_sent(last_index=3, size_bytes=1)
+    assert not any(progress.on_heartbeat_reply() for _ in range(QUIET_HEARTBEATS - 1))
+    progress.on_acknowledged(2)
+    assert not any(progress.on_heartbeat_reply() for _ in range(QUIET_HEARTBEATS - 1))
+    progress.on_sent(last_index=4, size_bytes=1)
+    assert not any(progress.on_heartbeat_reply() for _ in range(QUIET_HEARTBEATS - 1))
+    assert progress.on_heartbeat_reply()
     assert (progress.flow, progress.next, len(progress.in_flight)) == (
         ProgressState.REPLICATE,
         5,
         2,
     )
-    progress.acknowledged(4)
-    assert not any(progress.heard() for _ in range(2 * QUIET_HEARTBEATS))
+    progress.on_acknowledged(4)
+    assert not any(progress.on_heartbeat_reply() for _ in range(2 * QUIET_HEARTBEATS))
 
 
 def test_a_leader_asks_a_peer_where_its_log_stands_from_its_own_end() -> None:

@@ -5,7 +5,7 @@ from hashlib import sha256
 from contracts.calendars import Calendar
 from contracts.emergencies import EmergencyConfirm, EmergencyReview, EmergencyStart
 from contracts.grants import GrantAmend, GrantDefer
-from contracts.inquiries import QuestionAsk
+from contracts.inquiries import InquiryOpen
 from contracts.membership import AdoptDocument
 from contracts.policies import (
     Citation,
@@ -148,8 +148,8 @@ def confirmed(stage: Stage) -> bytes:
 
 def asked_why(stage: Stage, *, department: str = CONSUMER, grant_id: bytes | None = None) -> Record:
     """STRANGER's auditor asks a department why so much was read under a grant."""
-    body = QuestionAsk(department, "rate", grant_id or stage.grant_id, stage.time_ms, "Why?")
-    return stage.sign(STRANGER, "question.ask", body)
+    body = InquiryOpen(department, "rate", grant_id or stage.grant_id, stage.time_ms, "Why?")
+    return stage.sign(STRANGER, "inquiry.open", body)
 
 
 def review(

@@ -4,8 +4,8 @@ from typing import Any
 
 from support.factories import Consortium, joining_enrolment, signer
 
-from contracts.consortium import next_step
-from contracts.governance import Ballot, Proposal, Propose, Withdraw, proposal
+from contracts.consortium import next_config_change
+from contracts.governance import Ballot, Proposal, Propose, Withdraw, get_proposal
 from contracts.keys import KeyAdd, KeyRecover, KeyRevoke
 from contracts.membership import Action, AdmitDepartment, ChangeVoters
 from ledger.genesis import RecordKey, SignedEnrolment
@@ -63,7 +63,7 @@ class Council(Stage):
 
     def standing(self, proposal_id: bytes) -> Proposal:
         """A proposal in the state."""
-        known = proposal(self.state, proposal_id)
+        known = get_proposal(self.state, proposal_id)
         assert known is not None
         return known
 
@@ -85,7 +85,7 @@ class Council(Stage):
 
     def step(self) -> None:
         """Appends a block with the step that is due."""
-        due = next_step(self.state, self.tip.voters)
+        due = next_config_change(self.state, self.tip.voters)
         assert due is not None
         block = self.execute(step=due)
         assert block.header.voters.sets() != ()

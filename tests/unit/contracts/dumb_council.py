@@ -11,16 +11,16 @@ from typing import Any
 KEYS_MAX, NODES_MAX, OPEN_MAX = 32, 8, 16
 
 PERCENT = {
-    "admit": "department-ballots-percent",
-    "suspend": "department-ballots-percent",
-    "resume": "department-ballots-percent",
-    "retire": "department-ballots-percent",
-    "admit node": "node-ballots-percent",
-    "retire node": "node-ballots-percent",
-    "replace node": "node-ballots-percent",
-    "voters": "node-ballots-percent",
-    "revoke": "key-ballots-percent",
-    "setting": "setting-ballots-percent",
+    "admit": "department-threshold-percent",
+    "suspend": "department-threshold-percent",
+    "resume": "department-threshold-percent",
+    "retire": "department-threshold-percent",
+    "admit node": "node-threshold-percent",
+    "retire node": "node-threshold-percent",
+    "replace node": "node-threshold-percent",
+    "voters": "node-threshold-percent",
+    "revoke": "key-threshold-percent",
+    "setting": "setting-threshold-percent",
 }
 
 

@@ -7,9 +7,9 @@ from contracts.admin_events import AdminEvent
 from contracts.catalogue import DatasetWithdraw
 from contracts.consortium import NodeSupports
 from contracts.grants import GrantApprove, GrantDefer
-from contracts.inquiries import QuestionAnswer
+from contracts.inquiries import InquiryReply
 from contracts.keys import NodeMove
-from contracts.membership import RaiseRules, SuspendDepartment
+from contracts.membership import SuspendDepartment, UpgradeRules
 from contracts.policies import PolicyWithdraw
 from contracts.usage_index import SubjectsIndex, SubjectsRecount
 from unit.contracts.acts import (
@@ -93,15 +93,15 @@ def _change_the_council(stage: Council) -> None:
     stage.accept(stage.key_revoke(PROVIDER))
     knows_more = NodeSupports(stage.node_of("civil-affairs"), 2)
     stage.accept(stage.sign("civil-affairs", "node.supports", knows_more))
-    stage.decide_to(RaiseRules(2))
-    stage.decide_to(RaiseRules(2, calls_off=True))
+    stage.decide_to(UpgradeRules(2))
+    stage.decide_to(UpgradeRules(2, cancel=True))
     moved = NodeMove(stage.node_of("civil-affairs"), "civil-affairs.example:7401")
     stage.accept(stage.sign("civil-affairs", "node.move", moved))
     look = AdminEvent("queries-shown", (stage.grant_id.hex(),), "a complaint")
-    stage.accept(stage.sign("civil-affairs", "node.act", look))
+    stage.accept(stage.sign("civil-affairs", "node.admin-event", look))
     question = asked_why(stage)
-    answer = QuestionAnswer(question.record_id, "a new clerk learned the register")
-    stage.accept(question, stage.sign(CONSUMER, "question.answer", answer))
+    answer = InquiryReply(question.record_id, "a new clerk learned the register")
+    stage.accept(question, stage.sign(CONSUMER, "inquiry.reply", answer))
     proposal_id = stage.opened(SuspendDepartment(STRANGER))
     stage.accept(stage.withdrawal("civil-affairs", proposal_id))
     stage.accept(stage.key_recover(STRANGER))

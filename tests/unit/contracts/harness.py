@@ -16,7 +16,7 @@ import msgspec
 from support.factories import START_MS, Consortium
 
 from contracts.catalogue import DatasetOffer, Description, Field
-from contracts.consortium import RULES_KNOWN, genesis_state
+from contracts.consortium import RULES_SUPPORTED, genesis_state
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,
@@ -41,8 +41,14 @@ from contracts.grants import (
     parse_grant,
 )
 from contracts.limits import Limits
-from contracts.state import acts_list, grant_key, receipts_list
-from contracts.state_machine import Candidate, ExecutedBlock, candidate, execute_entry, genesis_tip
+from contracts.state import grant_events_list, grant_key, receipts_list
+from contracts.state_machine import (
+    Candidate,
+    ExecutedBlock,
+    execute_entry,
+    genesis_tip,
+    parse_candidate,
+)
 from contracts.subjects import SubjectsKey
 from ledger.attachments import items_root
 from ledger.blocks import ConfigChange, Entry, block_hash, parse_block_header
@@ -51,7 +57,7 @@ from ledger.records import Record
 from ledger.signatures import verify
 from ledger.state_tree import StateTree
 from ledger.statements import entry_hash
-from ledger.tree import EMPTY_LIST, leaf_hash, parse_list_head, rebuilds, root_of
+from ledger.tree import EMPTY_LIST, leaf_hash, matches_head, parse_list_head, root_of
 from ledger.vrf import VrfKey
 
 CITY = Consortium()
@@ -74,7 +80,7 @@ def _founded(city: Consortium) -> tuple[dict[bytes, bytes], dict[bytes, bytes], 
 
 def judged(sent: Sent) -> Candidate:
     """Return a sent record as a node hands it to the contracts: parsed, its signature checked."""
-    parsed = candidate(sent if isinstance(sent, bytes) else sent.to_bytes())
+    parsed = parse_candidate(sent if isinstance(sent, bytes) else sent.to_bytes())
     if parsed.record is None:
         return parsed
     record = parsed.record
@@ -88,7 +94,7 @@ class Ledger:
     time_ms: of the last entry; each entry is a second after the one before unless it says when.
     """
 
-    rules_known = RULES_KNOWN
+    rules_known = RULES_SUPPORTED
     """The newest rules that this ledger's software knows."""
 
     def __init__(self, city: Consortium = CITY) -> None:
@@ -154,7 +160,7 @@ class Ledger:
             state_tree=self.tree,
             nonce_used=lambda key, nonce: (key, nonce) in self.nonces,
             attachments_may_be_missing=pruned,
-            rules_known=self.rules_known,
+            rules_supported=self.rules_known,
         )
         self._append(block)
         return block
@@ -181,12 +187,12 @@ class Ledger:
             if key.startswith(b"list/")
         }
         for known in self.grants():
-            heads[acts_list(known.grant_id)] = known.acts
+            heads[grant_events_list(known.grant_id)] = known.events
             if known.receipts != EMPTY_LIST:
                 heads[receipts_list(known.grant_id)] = known.receipts
         assert heads.keys() == self.lists.keys()
         for key, items in self.lists.items():
-            assert rebuilds(heads[key], items)
+            assert matches_head(heads[key], items)
         assert len(self.record_ids) == len(set(self.record_ids)) == len(self.nonces)
         for known in self.grants():
             limits, used = known.request.limits, known.used()
@@ -374,7 +380,7 @@ class Stage(Ledger):
 
     def approve_part(self, department: str, grant_id: bytes, **changes: Any) -> Record:
         """An approval of the waiting version as requested but for these changes."""
-        asked = self.grant(grant_id).asked
+        asked = self.grant(grant_id).latest_request
         names = Limits.__struct_fields__
         limits = {name: changes.pop(name) for name in names if name in changes}
         part = PartialApproval(

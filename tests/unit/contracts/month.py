@@ -17,7 +17,7 @@ from support.factories import Consortium
 import contracts.emergencies as emergencies
 import contracts.policies as policies
 from audit.cedar import ENGINE, decide
-from contracts.catalogue import DatasetOffer, DatasetWithdraw, dataset
+from contracts.catalogue import DatasetOffer, DatasetWithdraw, get_dataset
 from contracts.exchanges import (
     Acknowledgement,
     Acknowledgements,
@@ -36,8 +36,8 @@ from contracts.grants import (
     GrantReply,
     GrantRequest,
     PartialApproval,
-    grant,
-    overdue,
+    get_grant,
+    is_overdue,
 )
 from contracts.limits import Hours, Limits, Rate
 from contracts.subjects import SubjectsKey
@@ -162,7 +162,7 @@ class City:
             authoritative=True,
             co_approvers=tuple(approvers),
             derived_from=tuple(origins),
-            carried=self.chance.choice(("nodes", "nodes", "nodes", "elsewhere")),
+            delivery=self.chance.choice(("nodes", "nodes", "nodes", "external")),
         )
         document = description(FIELDS, subject)
         self.documents[sha256(document).digest()] = document
@@ -195,10 +195,10 @@ class City:
         right = self.oracle.rights[grant_id]
         assert right.waiting is not None
         asked, state = right.waiting.request, self.ledger.state
-        in_force = policies.policy(state, asked.provider, asked.dataset)
+        in_force = policies.get_policy(state, asked.provider, asked.dataset)
         if in_force is None or in_force.document is None:
             return
-        offered = dataset(state, asked.provider, asked.dataset)
+        offered = get_dataset(state, asked.provider, asked.dataset)
         assert offered is not None
         written = self.documents[in_force.document].decode()
         found = decide(written, consumer=right.consumer, request=asked, offered=offered)
@@ -496,10 +496,10 @@ class City:
         """Every grant's state, counts and lateness."""
         now = self.ledger.tip.time_ms
         for grant_id, right in self.oracle.rights.items():
-            known = grant(self.ledger.state, grant_id)
+            known = get_grant(self.ledger.state, grant_id)
             assert known is not None
             total = [known.total.exchanges, known.total.rows, known.total.size_bytes]
-            is_late = overdue(self.ledger.state, known, time_ms=now)
+            is_late = is_overdue(self.ledger.state, known, time_ms=now)
             halves = [right.acknowledged, right.voided, right.denied]
             suspended_by = tuple(right.suspended_by) if right.status == "suspended" else ()
             late = self.oracle.is_overdue(right, now)

@@ -37,7 +37,7 @@ class Data:
     sharing: str
     approvers: set[str]
     origins: list[bytes]
-    carried: str
+    delivery: str
     classification: str
     withdrawn: bool = False
     rules: Rules | None = None
@@ -118,7 +118,7 @@ def _no_part(asked: Any, part: Any, subject: str | None) -> set[str]:
         or not _minutes(given.hours) <= _minutes(wanted.hours)
         or (wanted.subjects_named and not given.subjects_named)
     ):
-        codes.add("beyond-request")
+        codes.add("exceeds-request")
     return codes
 
 
@@ -185,7 +185,7 @@ class Oracle:
                     codes.add("not-the-consumer")
                 codes |= self._stops(right, time_ms)
                 if not right.request.onward:
-                    codes.add("not-onward")
+                    codes.add("onward-not-allowed")
         if not codes:
             names, subject = fields
             approvers = set(body.co_approvers)
@@ -196,7 +196,7 @@ class Oracle:
                 sharing=body.sharing,
                 approvers=approvers,
                 origins=origins,
-                carried=body.carried,
+                delivery=body.delivery,
                 classification=body.classification,
             )
         return codes
@@ -224,7 +224,7 @@ class Oracle:
     def _policy_withdraw(self, by: str, body: Any, time_ms: int) -> set[str]:
         data = self.data.get((by, body.dataset))
         if data is None or data.rules is None:
-            return {"other-policy"}
+            return {"policy-mismatch"}
         data.rules = data.document = None
         return set()
 
@@ -249,7 +249,7 @@ class Oracle:
             self.data[right.request.provider, right.request.dataset].document
             != body.citation.document
         ):
-            codes.add("other-policy")
+            codes.add("policy-mismatch")
         return codes
 
     def _grant_permit(self, by: str, body: Any, time_ms: int) -> set[str]:
@@ -269,7 +269,7 @@ class Oracle:
         broken = {
             "dataset-withdrawn": data.withdrawn,
             "own-dataset": asked.provider == by,
-            "own-approval": by in data.approvers,
+            "self-approval": by in data.approvers,
             "unknown-field": not set(asked.fields) <= data.fields,
             "unknown-purpose": asked.purpose not in PURPOSES,
             "unknown-legal-basis": asked.legal_basis not in LEGAL_BASES,
@@ -297,7 +297,7 @@ class Oracle:
                 and asked.valid_until_ms <= time_ms + 3 * DAY_MS
             )
             if not narrow:
-                codes.add("emergency-too-wide")
+                codes.add("emergency-too-broad")
         if not codes:
             assert data is not None
             right = Right(by, asked, {asked.provider} | data.approvers, time_ms)
@@ -320,7 +320,7 @@ class Oracle:
         if right.consumer != by:
             codes.add("not-the-consumer")
         if (asked.provider, asked.dataset) != (right.request.provider, right.request.dataset):
-            codes.add("other-dataset")
+            codes.add("dataset-mismatch")
         if right.status not in ("approved", "suspended") or right.emergency:
             codes.add("already-decided")
         if right.waiting is not None:
@@ -352,7 +352,7 @@ class Oracle:
         if waiting is None:
             return codes | {"already-decided"}, right
         if waiting.version != body.version:
-            codes.add("other-version")
+            codes.add("version-mismatch")
         if waiting.stage not in stages:
             codes.add("already-decided")
         return codes, right
@@ -390,9 +390,9 @@ class Oracle:
             codes |= _no_part(waiting.request, body.part, data.subject)
             allowed = _both(allowed, body.part)
         if allowed is None:
-            return codes | {"nothing-left"}
+            return codes | {"approvals-disjoint"}
         if allowed.valid_until_ms <= allowed.valid_from_ms:
-            codes.add("nothing-left")
+            codes.add("approvals-disjoint")
         if allowed.valid_until_ms <= time_ms:
             codes.add("invalid-validity")
         if codes:
@@ -491,14 +491,14 @@ class Oracle:
         if right is None:
             return {"unknown-grant"}
         if not right.emergency:
-            return {"no-emergency"}
+            return {"not-an-emergency"}
         codes = set()
         if by not in right.stoppers:
             codes.add("not-the-provider")
         if right.status != "requested":
             codes.add("already-decided")
         if time_ms >= right.asked_ms + HOUR_MS:
-            codes.add("emergency-lapsed")
+            codes.add("emergency-expired")
         if len(self._unreviewed(right.consumer)) >= 16:
             codes.add("review-missing")
         if not codes:
@@ -510,13 +510,13 @@ class Oracle:
         if right is None:
             return {"unknown-grant"}
         if not right.emergency:
-            return {"no-emergency"}
+            return {"not-an-emergency"}
         codes = set()
         is_late = self._review_late(right, time_ms)
         if by not in right.stoppers and not is_late:
             codes.add("not-the-provider")
         if by == right.consumer and is_late:
-            codes.add("own-approval")
+            codes.add("self-approval")
         if right.confirmed_ms is None or right.reviewed:
             codes.add("already-decided")
         if not codes:
@@ -558,7 +558,7 @@ class Oracle:
         for origin in data.origins:
             source = self.rights[origin]
             if self._stops(source, time_ms) - {"outside-hours"} or not source.request.onward:
-                codes.add("origin-ended")
+                codes.add("origin-grant-invalid")
         return codes
 
     def _receipts(self, by: str, body: Any, time_ms: int) -> set[str]:
@@ -571,16 +571,16 @@ class Oracle:
                 continue
             asked = right.request
             data = self.data[asked.provider, asked.dataset]
-            elsewhere = data.carried == "elsewhere"
+            elsewhere = data.delivery == "external"
             codes |= self._stops(right, time_ms) - ({"outside-hours"} if elsewhere else set())
             if by != asked.provider:
                 codes.add("not-the-provider")
             if line.subjects_epoch != right.epoch:
-                codes.add("other-epoch")
-            elif not right.epoch and data.subject is not None and data.carried == "nodes":
+                codes.add("epoch-mismatch")
+            elif not right.epoch and data.subject is not None and data.delivery == "nodes":
                 codes.add("no-subjects-key")
             if line.version != right.version:
-                codes.add("other-version")
+                codes.add("version-mismatch")
             if line.purpose != asked.purpose:
                 codes.add("purpose-mismatch")
             if line.legal_basis != asked.legal_basis:
@@ -619,7 +619,7 @@ class Oracle:
         if by != right.request.provider:
             codes.add("not-the-provider")
         if body.epoch != right.epoch + 1:
-            codes.add("other-epoch")
+            codes.add("epoch-mismatch")
         if body.epoch > 100:
             codes.add("epochs-exhausted")
         if body.key == bytes(32):
@@ -634,7 +634,7 @@ class Oracle:
         if by != right.consumer:
             return {"not-the-consumer"}
         if right.acknowledged + line.count > right.total[0]:
-            return {"more-than-received"}
+            return {"exceeds-receipts"}
         right.acknowledged += line.count
         return set()
 
@@ -644,7 +644,7 @@ class Oracle:
         if by != right.request.provider:
             return {"not-the-provider"}
         if right.voided + line.count > right.total[0]:
-            return {"more-than-received"}
+            return {"exceeds-receipts"}
         right.voided += line.count
         return set()
 

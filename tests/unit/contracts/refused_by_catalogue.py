@@ -122,7 +122,7 @@ def a_change_that_takes_a_field_away(stage: Stage) -> Sent:
 
 @refused("incompatible-change")
 def a_change_of_who_carries_a_dataset(stage: Stage) -> Sent:
-    change = offer(carried="elsewhere")
+    change = offer(delivery="external")
     return stage.sign(PROVIDER, "dataset.change", change, document=description())
 
 

@@ -69,7 +69,7 @@ def a_deferral_for_data_that_names_nobody(stage: Stage) -> Sent:
     return stage.sign(CONSUMER, "grant.request", body)
 
 
-@refused("other-disclosure")
+@refused("disclosure-mismatch")
 def an_amendment_that_would_hide_what_persons_see(stage: Stage) -> Sent:
     until_ms = stage.time_ms + DAY_MS
     return amendment(stage, disclosure="deferred", deferred_until_ms=until_ms)
@@ -83,7 +83,7 @@ def an_amendment_that_defers_earlier_exchanges_beyond_the_setting(stage: Stage) 
     return amendment(stage, grant_id=stage.granted(**later, **hidden), **hidden)
 
 
-@refused("emergency-too-wide")
+@refused("emergency-too-broad")
 def an_emergency_that_persons_do_not_see(stage: Stage) -> Sent:
     until_ms = stage.time_ms + DAY_MS
     return emergency(stage, disclosure="deferred", deferred_until_ms=until_ms)
@@ -129,7 +129,7 @@ def a_longer_deferral_beyond_the_setting(stage: Stage) -> Sent:
     return deferral(stage, deferred(stage), days=367)
 
 
-@refused("own-approval")
+@refused("self-approval")
 def a_longer_deferral_by_the_consumers_host(stage: Stage) -> Sent:
     name = co_approved(stage)
     until_ms = stage.time_ms + DAY_MS
@@ -167,13 +167,13 @@ def a_count_of_no_index(stage: Stage) -> Sent:
     return recounted(stage)
 
 
-@refused("own-index")
+@refused("self-recount")
 def a_count_of_ones_own_index(stage: Stage) -> Sent:
     stage.accept(indexed(stage))
     return recounted(stage, department=PROVIDER)
 
 
-@refused("already-counted")
+@refused("already-recounted")
 def a_second_count_of_an_index(stage: Stage) -> Sent:
     stage.accept(indexed(stage), recounted(stage))
     return recounted(stage, root=token("other"))

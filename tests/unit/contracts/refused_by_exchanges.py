@@ -94,13 +94,13 @@ def lines_out_of_order(stage: Stage) -> Sent:
     return stage.sign(PROVIDER, "exchange.receipts", body, items=items)
 
 
-@refused("more-than-received")
+@refused("exceeds-receipts")
 def an_acknowledgement_of_more_than_was_exchanged(stage: Stage) -> Sent:
     stage.accept(stage.receipts())
     return stage.acknowledgements(2)
 
 
-@refused("more-than-received")
+@refused("exceeds-receipts")
 def a_void_of_more_than_was_exchanged(stage: Stage) -> Sent:
     stage.accept(stage.receipts())
     return stage.voids(2)
@@ -109,14 +109,14 @@ def a_void_of_more_than_was_exchanged(stage: Stage) -> Sent:
 # Exchanges: under another right than the grant gives, at the wrong hour, beyond a limit
 
 
-@refused("other-version")
+@refused("version-mismatch")
 def a_receipt_under_a_version_that_was_replaced(stage: Stage) -> Sent:
     stage.accept(amendment(stage))
     stage.accept(stage.reply(PROVIDER, "approve", stage.grant_id, version=2))
     return stage.receipts(version=1)
 
 
-@refused("other-version")
+@refused("version-mismatch")
 def a_receipt_under_a_version_that_only_waits(stage: Stage) -> Sent:
     stage.accept(amendment(stage))
     return stage.receipts(version=2)
@@ -145,21 +145,21 @@ def a_receipt_outside_the_hours_of_the_grant(stage: Stage) -> Sent:
     return stage.receipts(grant_id=stage.granted(hours=hours))
 
 
-@refused("origin-ended")
+@refused("origin-grant-invalid")
 def a_receipt_of_what_was_derived_under_a_revoked_grant(stage: Stage) -> Sent:
     origin, grant_id = shared_onward(stage)
     stage.accept(stage.decide(PROVIDER, "revoke", origin))
     return stage.receipts(grant_id=grant_id, department=CONSUMER)
 
 
-@refused("origin-ended")
+@refused("origin-grant-invalid")
 def a_receipt_of_what_was_derived_from_a_withdrawn_dataset(stage: Stage) -> Sent:
     _, grant_id = shared_onward(stage)
     with_dataset_withdrawn(stage)
     return stage.receipts(grant_id=grant_id, department=CONSUMER)
 
 
-@refused("origin-ended")
+@refused("origin-grant-invalid")
 def a_receipt_after_an_amendment_ended_onward_sharing(stage: Stage) -> Sent:
     origin, grant_id = shared_onward(stage)
     stage.accept(amendment(stage, grant_id=origin))
@@ -189,13 +189,13 @@ def a_receipt_about_persons_whose_tags_have_no_key(stage: Stage) -> Sent:
     return stage.receipts(grant_id=asked.record_id, subjects_epoch=0)
 
 
-@refused("other-epoch")
+@refused("epoch-mismatch")
 def a_receipt_with_tags_under_a_lost_key(stage: Stage) -> Sent:
     stage.accept(stage.tag_key(stage.grant_id, epoch=2))
     return stage.receipts(subjects_epoch=1)
 
 
-@refused("other-epoch")
+@refused("epoch-mismatch")
 def a_second_key_of_one_epoch(stage: Stage) -> Sent:
     return stage.tag_key(stage.grant_id, epoch=1)
 

@@ -9,17 +9,17 @@ from support.factories import (
     signer,
 )
 
-from contracts.consortium import DEPARTMENT_KEYS_MAX, DEPARTMENT_NODES_MAX, node
+from contracts.consortium import DEPARTMENT_KEYS_MAX, DEPARTMENT_NODES_MAX, get_node
 from contracts.governance import OPEN_PROPOSALS_MAX
 from contracts.grants import GrantApprove
 from contracts.keys import NodeMove
 from contracts.membership import (
+    AddIssuer,
     AdmitDepartment,
     AdmitNode,
     ChangeSetting,
     ChangeVoters,
-    EndIssuer,
-    NameIssuer,
+    RemoveIssuer,
     ReplaceNode,
     ResumeDepartment,
     RetireDepartment,
@@ -336,12 +336,12 @@ def more_keys_than_a_department_may_have(council: Council) -> Sent:
 def an_issuer_whose_key_is_no_point(council: Council) -> Sent:
     issuer = sign_in_issuer("health")
     broken = msgspec.structs.replace(issuer.keys[0], algorithm="ES256", key=bytes(64))
-    return council.proposal(NameIssuer(msgspec.structs.replace(issuer, keys=(broken,))))
+    return council.proposal(AddIssuer(msgspec.structs.replace(issuer, keys=(broken,))))
 
 
 @refused("unknown-issuer")
 def an_end_of_an_issuer_that_nobody_named(council: Council) -> Sent:
-    return council.proposal(EndIssuer("https://id.example"))
+    return council.proposal(RemoveIssuer("https://id.example"))
 
 
 # Voters
@@ -393,7 +393,7 @@ def a_retirement_that_leaves_too_few_voters(council: Council) -> Sent:
     return council.proposal(RetireDepartment(STRANGER))
 
 
-@refused("voter-change-open")
+@refused("voter-change-in-progress")
 def another_change_while_the_voters_are_joint(council: Council) -> Sent:
     council.change_voters((), (council.node_of(STRANGER),))
     council.step()
@@ -429,7 +429,7 @@ def an_address_of_another_departments_node(council: Council) -> Sent:
 @refused("nothing-to-change")
 def the_address_that_a_node_has(council: Council) -> Sent:
     node_id = council.node_of("health")
-    known = node(council.state, node_id)
+    known = get_node(council.state, node_id)
     assert known is not None
     return council.sign("health", "node.move", NodeMove(node_id, known.description.rpc_address))
 
@@ -454,26 +454,26 @@ def a_count_of_an_index_by_a_department_without_a_node(council: Council) -> Sent
     return recounted(council, department=STRANGER)
 
 
-@refused("hosts-key")
+@refused("host-key-not-allowed")
 def a_ballot_by_the_departments_host(council: Council) -> Sent:
     council.accept(council.key_add("health", host="housing"))
     return council.proposal(ChangeSetting("voters-min", 1), "health", by=signer("health/more/1"))
 
 
-@refused("hosts-key")
+@refused("host-key-not-allowed")
 def a_key_that_the_departments_host_adds(council: Council) -> Sent:
     council.accept(council.key_add("health", host="housing"))
     return council.key_add("health", 2, by=signer("health/more/1"))
 
 
-@refused("hosts-key")
+@refused("host-key-not-allowed")
 def a_request_that_a_suspended_host_signs_for_its_guest(council: Council) -> Sent:
     council.accept(council.key_add("housing", host=STRANGER))
     by = signer("housing/more/1")
     return suspended(council).sign("housing", "grant.request", wanted(), by=by)
 
 
-@refused("hosts-key")
+@refused("host-key-not-allowed")
 def an_approval_that_a_retired_host_signs_for_its_guest(council: Council) -> Sent:
     council.accept(council.key_add(PROVIDER, host=STRANGER))
     body, by = GrantApprove(council.requested()), signer(f"{PROVIDER}/more/1")
@@ -507,7 +507,7 @@ def a_least_number_of_voters_above_the_most(council: Council) -> Sent:
 
 @refused("invalid-setting")
 def a_setting_that_genesis_fixed(council: Council) -> Sent:
-    return council.proposal(ChangeSetting("lying-voters", 1))
+    return council.proposal(ChangeSetting("byzantine-voters", 1))
 
 
 @refused("nothing-to-change")

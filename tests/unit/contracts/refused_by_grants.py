@@ -141,39 +141,39 @@ def a_refusal_after_the_approval(stage: Stage) -> Sent:
     return stage.reply(PROVIDER, "refuse", stage.grant_id)
 
 
-@refused("beyond-request")
+@refused("exceeds-request")
 def an_approval_of_a_field_that_was_not_requested(stage: Stage) -> Sent:
     grant_id = stage.requested(fields=("person",))
     return stage.approve_part(PROVIDER, grant_id, fields=("district", "person"))
 
 
-@refused("beyond-request")
+@refused("exceeds-request")
 def an_approval_of_fields_out_of_order(stage: Stage) -> Sent:
     return stage.approve_part(PROVIDER, stage.requested(), fields=("person", "district"))
 
 
-@refused("beyond-request")
+@refused("exceeds-request")
 def an_approval_of_more_exchanges_than_requested(stage: Stage) -> Sent:
     return stage.approve_part(PROVIDER, stage.requested(exchanges_max=5), exchanges_max=6)
 
 
-@refused("beyond-request")
+@refused("exceeds-request")
 def an_approval_without_a_requested_limit(stage: Stage) -> Sent:
     return stage.approve_part(PROVIDER, stage.requested(exchanges_max=5), exchanges_max=0)
 
 
-@refused("beyond-request")
+@refused("exceeds-request")
 def an_approval_for_longer_than_requested(stage: Stage) -> Sent:
     until_ms = wanted().valid_until_ms + 1
     return stage.approve_part(PROVIDER, stage.requested(), valid_until_ms=until_ms)
 
 
-@refused("beyond-request")
+@refused("exceeds-request")
 def an_approval_of_onward_sharing_that_was_not_requested(stage: Stage) -> Sent:
     return stage.approve_part(PROVIDER, stage.requested(), onward=True)
 
 
-@refused("beyond-request")
+@refused("exceeds-request")
 def an_approval_whose_rate_has_other_windows(stage: Stage) -> Sent:
     grant_id = stage.requested(rate=Rate(10, 60_000))
     return stage.approve_part(PROVIDER, grant_id, rate=Rate(5, 120_000))
@@ -190,13 +190,13 @@ def an_approval_until_a_time_that_has_passed(stage: Stage) -> Sent:
     return stage.approve_part(PROVIDER, stage.requested(), valid_until_ms=START_MS + 1)
 
 
-@refused("nothing-left")
+@refused("approvals-disjoint")
 def an_approval_that_ends_before_the_grant_starts(stage: Stage) -> Sent:
     grant_id = stage.requested(valid_from_ms=START_MS + DAY_MS // 2)
     return stage.approve_part(PROVIDER, grant_id, valid_until_ms=START_MS + DAY_MS // 4)
 
 
-@refused("nothing-left")
+@refused("approvals-disjoint")
 def an_approval_of_other_fields_than_the_other_approvers(stage: Stage) -> Sent:
     grant_id = stage.requested(dataset=co_approved(stage))
     stage.accept(stage.approve_part(STRANGER, grant_id, fields=("district",)))
@@ -271,12 +271,12 @@ def an_offer_derived_under_anothers_grant(stage: Stage) -> Sent:
     return derived(stage, (stage.granted(onward=True),), STRANGER)
 
 
-@refused("not-onward")
+@refused("onward-not-allowed")
 def an_offer_derived_under_a_grant_that_allows_no_onward_sharing(stage: Stage) -> Sent:
     return derived(stage, (stage.grant_id,))
 
 
-@refused("not-onward")
+@refused("onward-not-allowed")
 def data_that_has_been_shared_onward_too_often(stage: Stage) -> Sent:
     """From PROVIDER to CONSUMER to STRANGER to transport, which may not offer it again."""
     holders = (CONSUMER, STRANGER, "transport", "civil-affairs")
@@ -318,7 +318,7 @@ def an_offer_whose_co_approver_has_left(stage: Stage) -> Sent:
     return stage.publish("pupils", co_approvers=(STRANGER,))
 
 
-@refused("own-approval")
+@refused("self-approval")
 def a_request_by_a_department_that_approves_it(stage: Stage) -> Sent:
     stage.accept(stage.publish("pupils", co_approvers=(CONSUMER,)))
     return stage.sign(CONSUMER, "grant.request", wanted(dataset="pupils"))
@@ -360,7 +360,7 @@ def a_limit_of_subjects_where_there_are_none(stage: Stage) -> Sent:
     return stage.sign(CONSUMER, "grant.request", asked)
 
 
-@refused("other-version")
+@refused("version-mismatch")
 def an_approval_of_a_version_that_does_not_wait(stage: Stage) -> Sent:
     return stage.reply(PROVIDER, "approve", stage.requested(), version=2)
 
@@ -426,7 +426,7 @@ def an_amendment_of_an_emergency(stage: Stage) -> Sent:
     return amendment(stage, grant_id=confirmed(stage))
 
 
-@refused("other-dataset")
+@refused("dataset-mismatch")
 def an_amendment_to_another_dataset(stage: Stage) -> Sent:
     stage.accept(stage.publish("pupils"))
     return amendment(stage, dataset="pupils")

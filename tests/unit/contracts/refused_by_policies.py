@@ -56,18 +56,18 @@ def a_policy_that_is_no_text(stage: Stage) -> Sent:
     return policy_of(stage, document=b"\xff")
 
 
-@refused("other-policy")
+@refused("policy-mismatch")
 def a_withdrawal_of_no_policy(stage: Stage) -> Sent:
     body = PolicyWithdraw(PEOPLE, "stewards decide")
     return stage.sign(PROVIDER, "policy.withdraw", body)
 
 
-@refused("other-policy")
+@refused("policy-mismatch")
 def a_decision_that_cites_a_policy_where_there_is_none(stage: Stage) -> Sent:
     return permitted(stage, stage.requested())
 
 
-@refused("other-policy")
+@refused("policy-mismatch")
 def a_decision_that_cites_a_policy_that_was_replaced(stage: Stage) -> Sent:
     stage.accept(
         policy_of(stage), policy_of(stage, document=b"permit(principal, action, resource);")
@@ -75,7 +75,7 @@ def a_decision_that_cites_a_policy_that_was_replaced(stage: Stage) -> Sent:
     return permitted(stage, stage.requested())
 
 
-@refused("other-policy")
+@refused("policy-mismatch")
 def a_decision_that_cites_policies_out_of_order(stage: Stage) -> Sent:
     stage.accept(policy_of(stage))
     return permitted(stage, stage.requested(), policies=("b", "a"))
@@ -102,28 +102,28 @@ def a_decision_after_a_steward_was_faster(stage: Stage) -> Sent:
 # Emergencies
 
 
-@refused("emergency-too-wide")
+@refused("emergency-too-broad")
 def an_emergency_for_more_fields_than_the_setting(stage: Stage) -> Sent:
     names = tuple(f"f{number}" for number in range(9))
     return emergency(stage, fields=names)
 
 
-@refused("emergency-too-wide")
+@refused("emergency-too-broad")
 def an_emergency_without_a_limit_of_exchanges(stage: Stage) -> Sent:
     return emergency(stage, exchanges_max=0)
 
 
-@refused("emergency-too-wide")
+@refused("emergency-too-broad")
 def an_emergency_for_longer_than_the_setting(stage: Stage) -> Sent:
     return emergency(stage, valid_until_ms=stage.time_ms + 3 * DAY_MS + 2_000)
 
 
-@refused("emergency-too-wide")
+@refused("emergency-too-broad")
 def an_emergency_that_need_not_name_its_subjects(stage: Stage) -> Sent:
     return emergency(stage, subjects_named=False)
 
 
-@refused("emergency-too-wide")
+@refused("emergency-too-broad")
 def an_emergency_whose_data_may_be_shared_onward(stage: Stage) -> Sent:
     return emergency(stage, onward=True)
 
@@ -144,12 +144,12 @@ def a_review_of_no_grant(stage: Stage) -> Sent:
     return review(stage, token("none"))
 
 
-@refused("no-emergency")
+@refused("not-an-emergency")
 def a_confirmation_of_an_ordinary_grant(stage: Stage) -> Sent:
     return stage.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(stage.requested()))
 
 
-@refused("no-emergency")
+@refused("not-an-emergency")
 def a_review_of_an_ordinary_grant(stage: Stage) -> Sent:
     return review(stage, stage.grant_id)
 
@@ -193,7 +193,7 @@ def a_second_review(stage: Stage) -> Sent:
     return review(stage, grant_id)
 
 
-@refused("emergency-lapsed")
+@refused("emergency-expired")
 def a_confirmation_after_the_hour(stage: Stage) -> Sent:
     started = emergency(stage)
     stage.accept(started)

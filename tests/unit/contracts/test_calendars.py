@@ -11,10 +11,10 @@ from contracts.calendars import (
     DEFAULT_CALENDAR,
     Calendar,
     WorkingDays,
-    calendar_in_force,
+    get_calendar,
     parse_calendar,
 )
-from contracts.state import in_force_key
+from contracts.state import adopted_document_key
 from ledger.codec import encode
 from ledger.errors import Malformed
 
@@ -33,7 +33,7 @@ def at(text: str) -> int:
 
 def due(calendar: Calendar, start: str, days: int) -> str:
     """The deadline in the calendar's local time."""
-    counted = WorkingDays.of(calendar)
+    counted = WorkingDays.from_calendar(calendar)
     end = counted.deadline_ms(from_ms=at(start), days=days)
     return datetime.fromtimestamp((end + counted.offset_ms) / 1_000, UTC).strftime("%m-%d %H:%M")
 
@@ -77,7 +77,7 @@ def test_a_day_begins_where_the_calendar_says() -> None:
 
 @given(st.integers(0, 2**41), st.integers(0, 250))
 def test_a_deadline_is_so_many_working_days_away(start_ms: int, days: int) -> None:
-    counted = WorkingDays.of(AUTUMN)
+    counted = WorkingDays.from_calendar(AUTUMN)
     end = counted.deadline_ms(from_ms=start_ms, days=days)
     first, last = counted.day_of(start_ms), counted.day_of(end - 1)
     assert (end + counted.offset_ms) % DAY_MS == 0
@@ -117,5 +117,5 @@ def test_foreign_bytes_are_malformed(data: bytes) -> None:
 
 
 def test_the_adopted_calendar_is_in_force() -> None:
-    assert calendar_in_force({}) == DEFAULT_CALENDAR
-    assert calendar_in_force({in_force_key("calendar"): encode(AUTUMN)}) == AUTUMN
+    assert get_calendar({}) == DEFAULT_CALENDAR
+    assert get_calendar({adopted_document_key("calendar"): encode(AUTUMN)}) == AUTUMN

@@ -4,7 +4,7 @@ from hashlib import sha256
 
 import pytest
 
-from contracts.catalogue import FIELDS_MAX, DatasetWithdraw, dataset, parse_description
+from contracts.catalogue import FIELDS_MAX, DatasetWithdraw, get_dataset, parse_description
 from contracts.dataset_lifecycle import publish
 from contracts.state import Context, Overlay
 from ledger.errors import Malformed
@@ -32,7 +32,7 @@ def test_a_publication_leaves_the_offer_the_fields_and_the_documents_digest(
 ) -> None:
     document = description(insured="boolean")
     ledger.accept(ledger.sign(PROVIDER, "dataset.publish", offer(), document=document))
-    known = dataset(ledger.state, PROVIDER, PEOPLE)
+    known = get_dataset(ledger.state, PROVIDER, PEOPLE)
     assert known is not None
     assert (known.publisher, known.offer, known.title) == (PROVIDER, offer(), "Residents")
     assert known.document == sha256(document).digest()
@@ -44,20 +44,22 @@ def test_a_publication_leaves_the_offer_the_fields_and_the_documents_digest(
 
 
 def test_there_is_no_dataset_where_none_was_published(ledger: Ledger) -> None:
-    assert dataset(ledger.state, PROVIDER, PEOPLE) is None
+    assert get_dataset(ledger.state, PROVIDER, PEOPLE) is None
 
 
 def test_two_departments_may_use_one_name(ledger: Ledger) -> None:
     for department in (PROVIDER, STRANGER):
         document = description()
         ledger.accept(ledger.sign(department, "dataset.publish", offer(), document=document))
-    assert dataset(ledger.state, PROVIDER, PEOPLE) != dataset(ledger.state, STRANGER, PEOPLE)
+    assert get_dataset(ledger.state, PROVIDER, PEOPLE) != get_dataset(
+        ledger.state, STRANGER, PEOPLE
+    )
 
 
 def test_a_change_may_add_fields_reorder_them_and_rewrite_the_offer(stage: Stage) -> None:
     more = description(("person", "income", "insured", "district"), income="decimal")
     stage.accept(change(stage, more, sharing="open"))
-    known = dataset(stage.state, PROVIDER, PEOPLE)
+    known = get_dataset(stage.state, PROVIDER, PEOPLE)
     assert known is not None
     assert (known.version, known.changed_height) == (2, stage.tip.height)
     assert dict(known.fields)["income"] == "decimal"
@@ -80,11 +82,11 @@ def test_a_dataset_may_name_no_subject_but_then_never_gets_one(ledger: Ledger) -
 
 
 def test_a_withdrawal_keeps_the_dataset_and_stops_its_grants(stage: Stage) -> None:
-    before = dataset(stage.state, PROVIDER, PEOPLE)
+    before = get_dataset(stage.state, PROVIDER, PEOPLE)
     assert before is not None
     withdrawal = stage.sign(PROVIDER, "dataset.withdraw", DatasetWithdraw(PEOPLE, "superseded"))
     assert stage.codes(withdrawal, stage.receipts()) == ["dataset-withdrawn"]
-    after = dataset(stage.state, PROVIDER, PEOPLE)
+    after = get_dataset(stage.state, PROVIDER, PEOPLE)
     assert after is not None
     assert (after.status, after.changed_height) == ("withdrawn", stage.tip.height)
     assert (after.fields, after.document, after.version) == (

@@ -2,7 +2,7 @@
 
 import pytest
 
-from contracts.catalogue import QueryRefused, SourceField, canonical, named_subjects, parse_query
+from contracts.catalogue import QueryRefused, SourceField, canonicalize, named_subjects, parse_query
 
 FIELDS = [
     SourceField("id_number", "text"),
@@ -75,7 +75,7 @@ def test_what_is_no_query_is_refused_with_the_reason(text: bytes, why: str) -> N
     [("-1.50", "-1.50"), ("12e2", "1200"), ("1e999", "1" + "0" * 999), ("1e-1000", f"0.{1:01000}")],
 )
 def test_a_decimal_travels_without_its_exponent(given: str, travels: str) -> None:
-    assert canonical(SourceField("fee", "decimal"), given) == travels
+    assert canonicalize(SourceField("fee", "decimal"), given) == travels
 
 
 def test_an_empty_where_is_told_from_none() -> None:

@@ -9,16 +9,16 @@ from contracts.consortium import (
     SETTINGS,
     check_genesis,
     department_of_key,
-    departments_in_force,
     genesis_state,
     genesis_voters,
-    member,
-    members,
-    next_step,
-    node,
-    nodes,
-    setting,
-    target_voters,
+    get_active_departments,
+    get_active_nodes,
+    get_member,
+    get_member_nodes,
+    get_node,
+    get_setting,
+    get_target_voters,
+    next_config_change,
 )
 from ledger.errors import BadKey, Malformed
 from ledger.genesis import Genesis, RecordKey, Setting
@@ -35,22 +35,22 @@ def with_setting(name: str, value: int) -> Genesis:
 def test_genesis_makes_every_department_a_member_with_its_keys_and_nodes() -> None:
     check_genesis(GENESIS)
     for name, title in DEPARTMENTS.items():
-        known = member(STATE, name)
+        known = get_member(STATE, name)
         assert known is not None
         node_id = CITY.checkpoint_signer(name).public_key
         assert (known.title, known.nodes) == (title, (node_id,))
         assert department_of_key(STATE, CITY.record_signer(name).public_key) == name
-        stands = node(STATE, node_id)
+        stands = get_node(STATE, node_id)
         assert stands is not None
         assert (stands.department, stands.since_height) == (name, 0)
         assert stands.description == CITY.department(name).nodes[0]
 
 
 def test_who_is_not_in_genesis_is_nobody() -> None:
-    assert member(STATE, "fisheries") is None
+    assert get_member(STATE, "fisheries") is None
     assert department_of_key(STATE, signer("nobody").public_key) is None
     assert department_of_key(STATE, CITY.proposal_signer("health").public_key) is None
-    assert node(STATE, token("node")) is None
+    assert get_node(STATE, token("node")) is None
 
 
 def test_the_voters_of_genesis_vote_alone() -> None:
@@ -59,32 +59,32 @@ def test_the_voters_of_genesis_vote_alone() -> None:
     assert voters.incoming == ()
 
 
-IMPOSSIBLE = (("voters-min", 64), ("voters-max", 1), ("lying-voters", 21))
+IMPOSSIBLE = (("voters-min", 64), ("voters-max", 1), ("byzantine-voters", 21))
 """Bounds of settings that do not go with the others' defaults and five voters."""
 
 
 @pytest.mark.parametrize("name", SETTINGS)
 def test_a_setting_has_its_default_unless_genesis_names_another_value(name: str) -> None:
     rule = SETTINGS[name]
-    assert rule.least <= rule.default <= rule.greatest
+    assert rule.minimum <= rule.default <= rule.maximum
     assert rule.meaning
-    assert setting(STATE, name) == rule.default
-    for value in (rule.least, rule.greatest):
+    assert get_setting(STATE, name) == rule.default
+    for value in (rule.minimum, rule.maximum):
         changed = with_setting(name, value)
         if (name, value) not in IMPOSSIBLE:
             check_genesis(changed)
-        assert setting(genesis_state(changed), name) == value
+        assert get_setting(genesis_state(changed), name) == value
 
 
 def test_a_genesis_in_which_all_voters_may_lie_is_refused() -> None:
-    check_genesis(with_setting("lying-voters", 4))
-    with pytest.raises(Malformed, match="lying-voters = 5 needs more than 5 voters"):
-        check_genesis(with_setting("lying-voters", 5))
+    check_genesis(with_setting("byzantine-voters", 4))
+    with pytest.raises(Malformed, match="byzantine-voters = 5 needs more than 5 voters"):
+        check_genesis(with_setting("byzantine-voters", 5))
 
 
 @pytest.mark.parametrize(("name", "value"), [("voters-min", 8), ("voters-max", 2)])
 def test_a_genesis_that_allows_no_number_of_voters_is_refused(name: str, value: int) -> None:
-    with pytest.raises(Malformed, match="voters-min is more than voters-max"):
+    with pytest.raises(Malformed, match="voters-min is greater than voters-max"):
         check_genesis(with_setting(name, value))
 
 
@@ -98,16 +98,16 @@ def test_a_genesis_of_more_nodes_than_a_consortium_may_have_is_refused() -> None
 def test_genesis_lists_who_is_in_force_and_who_votes() -> None:
     genesis = Consortium(voter_count=3).genesis_file.genesis
     state = genesis_state(genesis)
-    assert departments_in_force(state) == tuple(sorted(DEPARTMENTS))
-    assert nodes(state) == members(state) == tuple(sorted(CITY.node_ids))
-    assert target_voters(state) == genesis.voters
-    assert next_step(state, genesis_voters(genesis)) is None
+    assert get_active_departments(state) == tuple(sorted(DEPARTMENTS))
+    assert get_active_nodes(state) == get_member_nodes(state) == tuple(sorted(CITY.node_ids))
+    assert get_target_voters(state) == genesis.voters
+    assert next_config_change(state, genesis_voters(genesis)) is None
 
 
 @pytest.mark.parametrize("name", SETTINGS)
 def test_a_setting_outside_its_bounds_is_refused(name: str) -> None:
     rule = SETTINGS[name]
-    for value in (rule.least - 1, rule.greatest + 1):
+    for value in (rule.minimum - 1, rule.maximum + 1):
         with pytest.raises(Malformed, match="is not within|does not know its rules 2"):
             check_genesis(with_setting(name, value))
 
@@ -120,7 +120,7 @@ def test_a_setting_that_does_not_exist_is_refused_with_those_that_do() -> None:
 
 def test_a_setting_that_genesis_did_not_make_is_our_mistake() -> None:
     with pytest.raises(AssertionError, match="genesis sets"):
-        setting({}, "record-skew-ms")
+        get_setting({}, "record-skew-ms")
 
 
 def test_a_key_outside_the_signature_rule_is_refused_with_whose_it_is() -> None:

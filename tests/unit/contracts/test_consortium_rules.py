@@ -12,19 +12,19 @@ from contracts.catalogue import Description
 from contracts.consortium import (
     SETTINGS,
     NodeSupports,
-    RulesUnknown,
     SettingRule,
+    UnsupportedRules,
     check_genesis,
     genesis_state,
-    next_rules,
-    setting,
-    supported_rules,
+    get_next_rules,
+    get_setting,
+    get_supported_rules,
 )
-from contracts.membership import ChangeSetting, RaiseRules
+from contracts.membership import ChangeSetting, UpgradeRules
 from contracts.refusals import Refusal
 from contracts.registry import CONTRACTS
 from contracts.state import Context
-from contracts.state_machine import contract_of
+from contracts.state_machine import get_contract
 from ledger import records
 from ledger.codec import Decoder, encode
 from ledger.errors import LaterVersion
@@ -55,26 +55,26 @@ def able(council: Council, count: int) -> None:
 
 
 def in_force(council: Council) -> int:
-    return setting(council.state, "rules")
+    return get_setting(council.state, "rules")
 
 
 def test_they_need_ballots_the_notice_period_and_enough_voters(council: Council) -> None:
     able(council, 2)
-    council.decide_to(RaiseRules(2))
-    decided = next_rules(council.state)
+    council.decide_to(UpgradeRules(2))
+    decided = get_next_rules(council.state)
     assert decided is not None and decided.number == 2
     over_ms = decided.decided_ms + NOTICE_MS
     council.execute(time_ms=over_ms)
     assert in_force(council) == 1
     council.accept(says(council, VOTERS[2]))
     council.execute()
-    assert in_force(council) == 2 and next_rules(council.state) is None
+    assert in_force(council) == 2 and get_next_rules(council.state) is None
 
 
 def test_they_wait_for_the_last_moment_of_the_notice_period(council: Council) -> None:
     able(council, 5)
-    council.decide_to(RaiseRules(2))
-    decided = next_rules(council.state)
+    council.decide_to(UpgradeRules(2))
+    decided = get_next_rules(council.state)
     assert decided is not None
     council.execute(time_ms=decided.decided_ms + NOTICE_MS - 1)
     assert in_force(council) == 1
@@ -84,18 +84,18 @@ def test_they_wait_for_the_last_moment_of_the_notice_period(council: Council) ->
 
 def test_the_notice_period_can_be_shortened_for_a_security_fix(council: Council) -> None:
     able(council, 3)
-    council.decide_to(RaiseRules(2))
+    council.decide_to(UpgradeRules(2))
     council.decide_to(ChangeSetting("rules-notice-ms", 0))
     council.execute()
     assert in_force(council) == 2
 
 
 def test_more_voters_are_needed_where_some_may_lie() -> None:
-    council = Council(Consortium(settings=(("lying-voters", 1),)))
+    council = Council(Consortium(settings=(("byzantine-voters", 1),)))
     council.rules_known = 2
     able(council, 3)
     council.decide_to(ChangeSetting("rules-notice-ms", 0))
-    council.decide_to(RaiseRules(2))
+    council.decide_to(UpgradeRules(2))
     council.execute()
     assert in_force(council) == 1
     council.accept(says(council, VOTERS[3]))
@@ -106,10 +106,10 @@ def test_more_voters_are_needed_where_some_may_lie() -> None:
 def test_software_that_does_not_know_them_stops_before_the_first_block(council: Council) -> None:
     able(council, 3)
     council.decide_to(ChangeSetting("rules-notice-ms", 0))
-    council.decide_to(RaiseRules(2))
+    council.decide_to(UpgradeRules(2))
     old = council.fork()
     old.rules_known = 1
-    with pytest.raises(RulesUnknown, match="rules: 2 are in force from here on") as caught:
+    with pytest.raises(UnsupportedRules, match="rules: the ledger now requires version 2") as caught:
         old.execute()
     assert "newer version" in caught.value.remedy
     assert old.tip == council.tip
@@ -123,18 +123,18 @@ def test_a_contract_is_in_force_since_its_rules(
         return Refusal("limit-reached", "by the later rules")
 
     before = CONTRACTS["grant.request"]
-    later = replace(before, judge=refuse, since=2, before=before)
+    later = replace(before, execute=refuse, since=2, previous=before)
     brought = replace(before, since=2)
     changed = {**CONTRACTS, "grant.request": later, "grant.wish": brought}
     monkeypatch.setattr(state_machine, "CONTRACTS", changed)
-    assert contract_of("grant.request", rules=1) is before
-    assert contract_of("grant.wish", rules=1) is None
+    assert get_contract("grant.request", rules=1) is before
+    assert get_contract("grant.wish", rules=1) is None
     wish = council.sign("tourism", "grant.wish", wanted())
     assert council.codes(wish) == ["unknown-kind"]
     council.accept(council.sign("tourism", "grant.request", wanted()))
     able(council, 3)
     council.decide_to(ChangeSetting("rules-notice-ms", 0))
-    council.decide_to(RaiseRules(2))
+    council.decide_to(UpgradeRules(2))
     request = council.sign("tourism", "grant.request", wanted(description="another one"))
     assert council.codes(request) == ["limit-reached"]
     council.accept(council.sign("tourism", "grant.wish", wanted(description="a wish")))
@@ -149,17 +149,17 @@ def test_a_body_may_use_a_later_field_since_its_rules(
         place: str = ""
 
     body: Decoder[GrownAct] = Decoder(GrownAct, what="act", bytes_max=4096)
-    grown = replace(CONTRACTS["node.act"], body=body)
-    monkeypatch.setattr(state_machine, "CONTRACTS", {**CONTRACTS, "node.act": grown})
+    grown = replace(CONTRACTS["node.admin-event"], body=body)
+    monkeypatch.setattr(state_machine, "CONTRACTS", {**CONTRACTS, "node.admin-event": grown})
     without, using = (GrownAct("node-changed", (), "", place) for place in ("", "the archive"))
     assert encode(without) == encode(AdminEvent("node-changed", (), ""))
     assert body.decode(encode(AdminEvent("node-changed", (), ""))) == without
-    council.accept(council.sign("health", "node.act", without))
-    assert council.codes(council.sign("health", "node.act", using)) == ["malformed-body"]
+    council.accept(council.sign("health", "node.admin-event", without))
+    assert council.codes(council.sign("health", "node.admin-event", using)) == ["malformed-body"]
     able(council, 3)
     council.decide_to(ChangeSetting("rules-notice-ms", 0))
-    council.decide_to(RaiseRules(2))
-    council.accept(council.sign("health", "node.act", using))
+    council.decide_to(UpgradeRules(2))
+    council.accept(council.sign("health", "node.admin-event", using))
 
 
 def test_a_header_may_use_a_later_field_since_its_rules(
@@ -171,7 +171,9 @@ def test_a_header_may_use_a_later_field_since_its_rules(
         place: str = ""
 
     def grown() -> bytes:
-        header = council.sign("health", "node.act", AdminEvent("node-changed", (), "")).header
+        header = council.sign(
+            "health", "node.admin-event", AdminEvent("node-changed", (), "")
+        ).header
         data = encode(GrownHeader(**msgspec.structs.asdict(header) | {"place": "the archive"}))
         signature = council.city.record_signer("health").sign(
             record_statement(council.city.ledger_id, data)
@@ -188,7 +190,7 @@ def test_a_header_may_use_a_later_field_since_its_rules(
     monkeypatch.setattr(records, "_HEADER", form)
     able(council, 3)
     council.decide_to(ChangeSetting("rules-notice-ms", 0))
-    council.decide_to(RaiseRules(2))
+    council.decide_to(UpgradeRules(2))
     assert not council.execute(grown()).refused
 
 
@@ -208,7 +210,7 @@ def test_a_document_may_use_a_later_field_since_its_rules(
     assert council.codes(change) == ["invalid-dataset"]
     able(council, 3)
     council.decide_to(ChangeSetting("rules-notice-ms", 0))
-    council.decide_to(RaiseRules(2))
+    council.decide_to(UpgradeRules(2))
     council.accept(council.sign("health", "dataset.change", offer(), document=using))
 
 
@@ -222,11 +224,11 @@ def test_a_setting_is_there_since_its_rules(monkeypatch: pytest.MonkeyPatch) -> 
     assert council.codes(change) == ["invalid-setting"]
     able(council, 3)
     council.decide_to(ChangeSetting("rules-notice-ms", 0))
-    council.decide_to(RaiseRules(2))
+    council.decide_to(UpgradeRules(2))
     council.execute()
-    assert setting(council.state, "test-max-ms") == 7
+    assert get_setting(council.state, "test-max-ms") == 7
     council.decide_to(ChangeSetting("test-max-ms", 8))
-    assert setting(council.state, "test-max-ms") == 8
+    assert get_setting(council.state, "test-max-ms") == 8
 
 
 def test_a_genesis_under_later_rules_asks_for_an_update() -> None:
@@ -239,15 +241,15 @@ def test_a_genesis_under_later_rules_asks_for_an_update() -> None:
 
 def test_ballots_raise_them_by_one_at_a_time(council: Council) -> None:
     refused = [
-        council.proposal(RaiseRules(3)),
-        council.proposal(RaiseRules(1)),
+        council.proposal(UpgradeRules(3)),
+        council.proposal(UpgradeRules(1)),
         council.proposal(ChangeSetting("rules", 2)),
     ]
     assert council.codes(*refused) == ["invalid-setting"] * 3
-    assert council.codes(council.proposal(RaiseRules(2))) == ["invalid-setting"]
+    assert council.codes(council.proposal(UpgradeRules(2))) == ["invalid-setting"]
     able(council, 1)
-    council.decide_to(RaiseRules(2))
-    assert council.codes(council.proposal(RaiseRules(2)), council.proposal(RaiseRules(3))) == [
+    council.decide_to(UpgradeRules(2))
+    assert council.codes(council.proposal(UpgradeRules(2)), council.proposal(UpgradeRules(3))) == [
         "nothing-to-change",
         "nothing-to-change",
     ]
@@ -256,15 +258,15 @@ def test_ballots_raise_them_by_one_at_a_time(council: Council) -> None:
 def test_ballots_call_off_rules_that_wait(council: Council) -> None:
     able(council, 5)
     council.decide_to(ChangeSetting("rules-notice-ms", DAY_MS))
-    council.decide_to(RaiseRules(2))
+    council.decide_to(UpgradeRules(2))
     council.execute(time_ms=council.time_ms + DAY_MS - 60_000)
-    refused = [council.proposal(RaiseRules(number, True)) for number in (1, 3)]
+    refused = [council.proposal(UpgradeRules(number, True)) for number in (1, 3)]
     assert council.codes(*refused) == ["nothing-to-change"] * 2
-    council.decide_to(RaiseRules(2, True))
-    assert next_rules(council.state) is None
+    council.decide_to(UpgradeRules(2, True))
+    assert get_next_rules(council.state) is None
     council.execute(time_ms=council.time_ms + DAY_MS)
     assert in_force(council) == 1
-    council.decide_to(RaiseRules(2))
+    council.decide_to(UpgradeRules(2))
     council.execute(time_ms=council.time_ms + DAY_MS - 60_000)
     assert in_force(council) == 1
     council.execute(time_ms=council.time_ms + 60_000)
@@ -276,4 +278,4 @@ def test_a_department_speaks_for_its_own_nodes_alone(council: Council) -> None:
     council.accept(says(council, "health"))
     assert council.codes(says(council, "health")) == ["nothing-to-change"]
     council.accept(says(council, "health", rules=1))
-    assert supported_rules(council.state, council.node_of("health")) == 1
+    assert get_supported_rules(council.state, council.node_of("health")) == 1

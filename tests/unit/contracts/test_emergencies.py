@@ -3,8 +3,8 @@
 import pytest
 from support.factories import START_MS
 
-from contracts.emergencies import EmergencyConfirm, unreviewed
-from contracts.grants import overdue, standing, turn
+from contracts.emergencies import EmergencyConfirm, get_unreviewed
+from contracts.grants import check_grant_valid, get_next_action, is_overdue
 from contracts.membership import RetireDepartment
 from unit.contracts.acts import amendment, co_approved, confirmed, emergency, review
 from unit.contracts.council import Council
@@ -60,7 +60,7 @@ def test_nobody_who_can_sign_for_the_consumer_is_the_second_person(hosts: dict[s
         emergency(council, dataset="births"),
         council.sign(CONSUMER, "grant.request", wanted(dataset="births", description="again")),
     ]
-    assert council.codes(*late) == ["own-approval"] * len(late)
+    assert council.codes(*late) == ["self-approval"] * len(late)
     council.accept(council.sign(PROVIDER, "emergency.confirm", confirmation))
 
 
@@ -68,26 +68,28 @@ def test_it_waits_for_its_confirmation_and_then_for_its_review(stage: Stage) -> 
     started = emergency(stage)
     stage.accept(started)
     known = stage.grant(started.record_id)
-    found = turn(stage.state, known, time_ms=stage.time_ms)
+    found = get_next_action(stage.state, known, time_ms=stage.time_ms)
     assert found is not None and found.due_ms is not None
     assert (found.departments, found.action) == ((PROVIDER,), "confirm")
-    assert turn(stage.state, known, time_ms=found.due_ms) is None, "it has lapsed"
+    assert get_next_action(stage.state, known, time_ms=found.due_ms) is None, "it has lapsed"
     stage.accept(stage.sign(PROVIDER, "emergency.confirm", EmergencyConfirm(known.grant_id)))
-    found = turn(stage.state, stage.grant(known.grant_id), time_ms=stage.time_ms + 400 * DAY_MS)
+    found = get_next_action(
+        stage.state, stage.grant(known.grant_id), time_ms=stage.time_ms + 400 * DAY_MS
+    )
     assert found is not None and (found.departments, found.action) == ((PROVIDER,), "review")
     stage.accept(review(stage, known.grant_id))
-    assert turn(stage.state, stage.grant(known.grant_id), time_ms=stage.time_ms) is None
+    assert get_next_action(stage.state, stage.grant(known.grant_id), time_ms=stage.time_ms) is None
 
 
 def test_it_ends_hard_and_no_ordinary_clock_runs(stage: Stage) -> None:
     grant_id = confirmed(stage)
     known = stage.grant(grant_id)
-    assert not overdue(stage.state, known, time_ms=stage.time_ms + 400 * DAY_MS)
+    assert not is_overdue(stage.state, known, time_ms=stage.time_ms + 400 * DAY_MS)
     stage.accept(review(stage, grant_id))
     known = stage.grant(grant_id)
     ends = known.request.valid_until_ms
-    assert standing(stage.state, known, time_ms=ends - 1) is None
-    refusal = standing(stage.state, known, time_ms=ends)
+    assert check_grant_valid(stage.state, known, time_ms=ends - 1) is None
+    refusal = check_grant_valid(stage.state, known, time_ms=ends)
     assert refusal is not None
     assert refusal.code == "grant-expired"
     assert stage.codes(amendment(stage, grant_id=grant_id)) == ["already-decided"]
@@ -104,7 +106,7 @@ def test_without_a_review_it_is_suspended_and_a_review_lets_it_go_on(stage: Stag
 
 def test_an_unjustified_emergency_is_revoked_and_both_verdicts_stay(stage: Stage) -> None:
     good, bad = confirmed(stage), confirmed(stage)
-    assert len(unreviewed(stage.state, CONSUMER).grants) == 2
+    assert len(get_unreviewed(stage.state, CONSUMER).grants) == 2
     stage.accept(review(stage, good), review(stage, bad, verdict="unjustified"))
     assert stage.grant(good).status == "approved"
     assert stage.codes(stage.receipts(grant_id=bad)) == ["grant-revoked"]
@@ -112,8 +114,8 @@ def test_an_unjustified_emergency_is_revoked_and_both_verdicts_stay(stage: Stage
         found = stage.grant(grant_id).emergency
         assert found is not None
         assert found.review is not None
-        assert (found.review.verdict, found.review.act.department) == (verdict, PROVIDER)
-    assert unreviewed(stage.state, CONSUMER).grants == ()
+        assert (found.review.verdict, found.review.event.department) == (verdict, PROVIDER)
+    assert get_unreviewed(stage.state, CONSUMER).grants == ()
 
 
 def test_a_revoked_or_ended_emergency_is_reviewed_all_the_same(stage: Stage) -> None:
@@ -148,9 +150,9 @@ def test_a_missing_review_bars_nobody_for_ever() -> None:
     council.execute(time_ms=council.time_ms + DAY_MS)
     elsewhere = {"provider": "transport", "dataset": "buses"}
     assert council.codes(emergency(council, **elsewhere)) == ["review-missing"]
-    assert council.codes(review(council, grant_id, CONSUMER)) == ["own-approval"]
+    assert council.codes(review(council, grant_id, CONSUMER)) == ["self-approval"]
     council.accept(council.key_add("transport", host=CONSUMER))
-    assert council.codes(review(council, grant_id, "transport")) == ["own-approval"]
+    assert council.codes(review(council, grant_id, "transport")) == ["self-approval"]
     council.accept(review(council, grant_id, STRANGER), emergency(council, **elsewhere))
 
 

@@ -14,7 +14,7 @@ from contracts.exchanges import (
     Receipts,
     SignedRequest,
     Void,
-    lines_fault,
+    find_items_mismatch,
     parse_item,
     parse_request,
     parse_signed_request,
@@ -67,7 +67,7 @@ def test_what_is_acknowledged_and_voided_never_exceeds_what_was_exchanged(stage:
     stage.accept(stage.receipts(3))
     stage.accept(stage.acknowledgements(2), stage.acknowledgements(), stage.voids(3))
     codes = stage.codes(stage.acknowledgements(), stage.voids())
-    assert codes == ["more-than-received", "more-than-received"]
+    assert codes == ["exceeds-receipts", "exceeds-receipts"]
     known = stage.grant()
     assert (known.exchanges, known.acknowledged, known.voided) == (3, 3, 3)
 
@@ -125,21 +125,24 @@ def test_lines_fit_their_items_and_no_others(counts: list[int], draw: st.DataObj
         for number, count in enumerate(counts)
     }
     lines, items = lines_of(batches), list(items_of(batches))
-    assert lines_fault(lines, items) is None
+    assert find_items_mismatch(lines, items) is None
     place = draw.draw(st.integers(0, len(items) - 1))
     without = items[:place] + items[place + 1 :]
     changed = [*items[:place], items[place] + b"!", *items[place + 1 :]]
     for others in (without, changed, [*items, b"more"], []):
-        assert lines_fault(lines, others) is not None
+        assert find_items_mismatch(lines, others) is not None
 
 
 def test_the_fault_of_lines_says_whether_items_are_over_or_wrong() -> None:
     batches = {token("g"): [receipt(1)]}
     lines, items = lines_of(batches), items_of(batches)
-    assert lines_fault(lines, [*items, b"more"]) == "more items are attached than the lines count"
-    fault = lines_fault(lines, [b"other"])
+    assert (
+        find_items_mismatch(lines, [*items, b"more"])
+        == "more items are attached than the lines count"
+    )
+    fault = find_items_mismatch(lines, [b"other"])
     assert fault is not None
-    assert fault.endswith("have another root")
+    assert fault.endswith("do not match their root")
 
 
 @pytest.mark.parametrize("item", ITEMS, ids=lambda item: type(item).__name__)
@@ -197,7 +200,7 @@ def test_no_receipt_makes_its_grant_unreadable(field: str) -> None:
 def test_a_sensitive_dataset_that_its_publisher_carries_itself_has_receipts(
     stage: Stage,
 ) -> None:
-    grant_id = stage.sensitive(carried="elsewhere")
+    grant_id = stage.sensitive(delivery="external")
     stage.accept(stage.receipts(2, grant_id=grant_id))
     stage.accept(stage.acknowledgements(2, grant_id=grant_id))
     known = stage.grant(grant_id)

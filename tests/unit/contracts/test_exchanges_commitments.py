@@ -10,11 +10,11 @@ from contracts.exchanges import (
     BLINDING_BYTES,
     Role,
     commitment,
-    opens,
     subject_blinding,
     subjects_root,
+    verify_opening,
 )
-from contracts.subjects import proved_tag, subject_tag, tag_of, tag_proof
+from contracts.subjects import subject_tag, tag_from_proof, tag_proof, verify_tag_proof
 from ledger.tree import leaf_hashes, root_of
 from ledger.vrf import VrfKey
 
@@ -33,12 +33,12 @@ def test_a_commitment_opens_to_its_content_under_its_blinding_only(
     content: bytes, other: bytes, blinding: bytes
 ) -> None:
     made = commitment(LEDGER, role="response", blinding=BLINDING, content=content)
-    assert opens(made, LEDGER, role="response", blinding=BLINDING, content=content)
-    same = opens(made, LEDGER, role="response", blinding=BLINDING, content=other)
+    assert verify_opening(made, LEDGER, role="response", blinding=BLINDING, content=content)
+    same = verify_opening(made, LEDGER, role="response", blinding=BLINDING, content=other)
     assert same == (other == content)
-    same = opens(made, LEDGER, role="response", blinding=blinding, content=content)
+    same = verify_opening(made, LEDGER, role="response", blinding=blinding, content=content)
     assert same == (blinding == BLINDING)
-    assert not opens(made, bytes(32), role="response", blinding=BLINDING, content=content)
+    assert not verify_opening(made, bytes(32), role="response", blinding=BLINDING, content=content)
 
 
 def test_each_role_has_commitments_of_its_own() -> None:
@@ -48,30 +48,30 @@ def test_each_role_has_commitments_of_its_own() -> None:
 
 @pytest.mark.parametrize("size", [0, BLINDING_BYTES - 1, BLINDING_BYTES + 1])
 def test_a_blinding_or_ledger_id_of_another_length_is_a_mistake(size: int) -> None:
-    with pytest.raises(ValueError, match="^a ledger id and a blinding have 32 bytes each$"):
+    with pytest.raises(ValueError, match="^the ledger id and the blinding must be 32 bytes each$"):
         commitment(LEDGER, role="case", blinding=bytes(size), content=b"")
-    with pytest.raises(ValueError, match="^a ledger id and a blinding have 32 bytes each$"):
+    with pytest.raises(ValueError, match="^the ledger id and the blinding must be 32 bytes each$"):
         commitment(bytes(size), role="case", blinding=BLINDING, content=b"")
 
 
 def test_a_foreign_blinding_of_another_length_opens_nothing() -> None:
     made = commitment(LEDGER, role="case", blinding=BLINDING, content=b"")
-    assert not opens(made, LEDGER, role="case", blinding=BLINDING[:-1], content=b"")
+    assert not verify_opening(made, LEDGER, role="case", blinding=BLINDING[:-1], content=b"")
 
 
 def test_a_person_has_one_tag_under_a_grant_and_its_proof_fits_nobody_else() -> None:
     key, name = VrfKey(BLINDING), "110101199003070000"
     tag, proof = subject_tag(key, LEDGER, name), tag_proof(key, LEDGER, name)
     message = b"concordat/subject/v1\x00" + LEDGER + name.encode()
-    assert tag == key.output(message)[:32] == tag_of(proof)
-    assert proved_tag(key.public_key, LEDGER, name, proof) == tag
+    assert tag == key.output(message)[:32] == tag_from_proof(proof)
+    assert verify_tag_proof(key.public_key, LEDGER, name, proof) == tag
     assert subject_tag(key, BLINDING, name) != tag != subject_tag(VrfKey(LEDGER), LEDGER, name)
     for public_key, grant_id, identifier in (
         (VrfKey(LEDGER).public_key, LEDGER, name),
         (key.public_key, BLINDING, name),
         (key.public_key, LEDGER, "110101199003070001"),
     ):
-        assert proved_tag(public_key, grant_id, identifier, proof) is None
+        assert verify_tag_proof(public_key, grant_id, identifier, proof) is None
 
 
 def test_a_receipts_tags_are_blinded_afresh_and_opened_one_by_one() -> None:

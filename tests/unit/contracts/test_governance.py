@@ -6,23 +6,23 @@ from support.factories import START_MS, Consortium, enrolment_of, node_descripti
 
 from contracts.consortium import (
     DEPARTMENT_KEYS_MAX,
-    departing_nodes,
+    config_change_between,
     department_of_key,
-    departments_in_force,
-    member,
-    members,
-    next_step,
-    node,
-    nodes,
-    serving,
-    setting,
-    speaks_for,
-    step_between,
-    target_voters,
+    get_active_departments,
+    get_active_nodes,
+    get_departing_nodes,
+    get_member,
+    get_member_nodes,
+    get_node,
+    get_serving_department,
+    get_setting,
+    get_target_voters,
+    may_act_for,
+    next_config_change,
     voters_after,
 )
 from contracts.governance import CastVote, is_open, tally
-from contracts.grants import GrantDecision, standing
+from contracts.grants import GrantDecision, check_grant_valid
 from contracts.keys import KeyAdd, KeyRecover
 from contracts.membership import (
     ACTIONS,
@@ -60,7 +60,7 @@ def council() -> Council:
 
 
 def status(council: Council, name: str) -> str:
-    known = member(council.state, name)
+    known = get_member(council.state, name)
     assert known is not None
     return known.status
 
@@ -72,11 +72,11 @@ def test_it_is_decided_exactly_with_the_ballot_that_reaches_the_threshold(
     council: Council,
 ) -> None:
     proposal_id = council.almost(CHANGE)
-    assert setting(council.state, "record-skew-ms") == 5_000
+    assert get_setting(council.state, "record-skew-ms") == 5_000
     block = council.accept(council.ballot("tourism", proposal_id))
     known = council.standing(proposal_id)
     assert (known.status, known.decided_height) == ("decided", block.height)
-    assert setting(council.state, "record-skew-ms") == 7_000
+    assert get_setting(council.state, "record-skew-ms") == 7_000
 
 
 def test_what_is_decided_counts_from_the_next_record_of_the_same_block_on(
@@ -98,7 +98,7 @@ def test_more_than_the_percentage_of_the_departments_has_to_approve(
     percent: int, departments: int, needed: int
 ) -> None:
     names = tuple(f"department-{number:02}" for number in range(departments))
-    percents = (("setting-ballots-percent", percent),)
+    percents = (("setting-threshold-percent", percent),)
     council = Council(Consortium(names, 1, percents), staged=False)
     record = council.proposal(CHANGE, names[0])
     council.accept(record)
@@ -158,7 +158,7 @@ def test_a_threshold_that_falls_decides_with_the_next_ballot_and_not_by_itself(
     council.decide_to(SuspendDepartment("transport"))
     known = council.standing(proposal_id)
     assert known.status == "open"
-    assert tally(council.state, known).decided
+    assert tally(council.state, known).is_decided
     council.accept(council.ballot("health", proposal_id))
     assert council.standing(proposal_id).status == "decided"
 
@@ -212,11 +212,13 @@ def test_an_action_that_cannot_be_done_any_more_refuses_the_deciding_ballot(
     assert council.standing(proposal_id).status == "open"
     council.decide_to(ChangeSetting("voters-min", 4))
     council.accept(council.ballot("tourism", proposal_id))
-    assert stranger not in nodes(council.state)
+    assert stranger not in get_active_nodes(council.state)
 
 
 def test_so_many_voters_are_left_that_not_all_of_them_may_lie() -> None:
-    council = Council(Consortium(settings=(("lying-voters", 1), ("voters-min", 1))), staged=False)
+    council = Council(
+        Consortium(settings=(("byzantine-voters", 1), ("voters-min", 1))), staged=False
+    )
     leaving = sorted(council.node_of(name) for name in council.names[1:])
     assert council.codes(council.proposal(ChangeVoters((), tuple(leaving)))) == ["invalid-voters"]
     council.accept(council.proposal(ChangeVoters((), tuple(leaving[1:]))))
@@ -227,13 +229,13 @@ def test_one_department_alone_decides_with_its_proposal() -> None:
     record = council.proposal(AdmitDepartment(council.enrolment()), "health")
     council.accept(record)
     assert council.standing(record.record_id).status == "decided"
-    assert departments_in_force(council.state) == (NEWCOMER, "health")
+    assert get_active_departments(council.state) == (NEWCOMER, "health")
 
 
 def test_every_action_has_a_threshold_of_its_own_kind(council: Council) -> None:
     assert len(ACTIONS) == 14
     for rule in ACTIONS.values():
-        assert 50 <= setting(council.state, rule.threshold) <= 99
+        assert 50 <= get_setting(council.state, rule.threshold) <= 99
     council.almost(RevokeKey(council.city.record_signer("health").public_key), ballots=2)
 
 
@@ -243,12 +245,12 @@ def test_every_action_has_a_threshold_of_its_own_kind(council: Council) -> None:
 def test_an_admitted_department_takes_part_and_its_node_is_a_learner(council: Council) -> None:
     learner = council.admit()
     assert status(council, NEWCOMER) == "active"
-    known = node(council.state, learner)
+    known = get_node(council.state, learner)
     assert known is not None
     assert (known.department, known.retired_height) == (NEWCOMER, None)
     assert known.since_height == council.tip.height
-    assert learner in members(council.state)
-    assert learner not in target_voters(council.state)
+    assert learner in get_member_nodes(council.state)
+    assert learner not in get_target_voters(council.state)
     publish = council.sign(NEWCOMER, "dataset.publish", offer("boats"), document=description())
     council.accept(publish, council.sign(NEWCOMER, "grant.request", wanted()))
 
@@ -271,11 +273,11 @@ def test_a_suspended_department_may_only_end_and_settle(council: Council) -> Non
 def test_a_grant_lets_nothing_through_while_a_side_is_suspended(council: Council) -> None:
     for name in (PROVIDER, CONSUMER):
         council.decide_to(SuspendDepartment(name))
-        refusal = standing(council.state, council.grant(), time_ms=council.time_ms)
+        refusal = check_grant_valid(council.state, council.grant(), time_ms=council.time_ms)
         assert refusal is not None
         assert refusal.code == "department-suspended"
         council.decide_to(ResumeDepartment(name))
-        assert standing(council.state, council.grant(), time_ms=council.time_ms) is None
+        assert check_grant_valid(council.state, council.grant(), time_ms=council.time_ms) is None
         council.accept(council.receipts())
 
 
@@ -283,17 +285,17 @@ def test_a_retired_department_leaves_with_its_nodes_and_for_good(council: Counci
     stranger = council.node_of(STRANGER)
     council.decide_to(RetireDepartment(STRANGER))
     assert status(council, STRANGER) == "retired"
-    assert STRANGER not in departments_in_force(council.state)
-    assert stranger not in nodes(council.state)
-    assert stranger not in target_voters(council.state)
-    assert departing_nodes(council.state) == (stranger,)
-    assert stranger in members(council.state)
+    assert STRANGER not in get_active_departments(council.state)
+    assert stranger not in get_active_nodes(council.state)
+    assert stranger not in get_target_voters(council.state)
+    assert get_departing_nodes(council.state) == (stranger,)
+    assert stranger in get_member_nodes(council.state)
     assert council.codes(council.key_add(STRANGER)) == ["department-retired"]
 
 
 def test_a_retired_providers_grants_let_nothing_through(council: Council) -> None:
     council.decide_to(RetireDepartment(PROVIDER))
-    refusal = standing(council.state, council.grant(), time_ms=council.time_ms)
+    refusal = check_grant_valid(council.state, council.grant(), time_ms=council.time_ms)
     assert refusal is not None
     assert refusal.code == "department-retired"
 
@@ -304,7 +306,7 @@ def test_a_retired_providers_grants_let_nothing_through(council: Council) -> Non
 def test_a_further_node_is_a_learner_and_brings_its_record_key(council: Council) -> None:
     council.decide_to(AdmitNode(council.enrolment("health", 1)))
     second = signer("health/1/checkpoint").public_key
-    known = member(council.state, "health")
+    known = get_member(council.state, "health")
     assert known is not None
     assert known.nodes == (council.node_of("health"), second)
     assert department_of_key(council.state, signer("health/1/records").public_key) == "health"
@@ -319,17 +321,17 @@ def test_voters_change_by_two_steps_and_only_by_those_that_are_due(council: Coun
     learner, leaves = council.admit(), council.node_of(STRANGER)
     council.change_voters((learner,), (leaves,))
     target = tuple(sorted({*before.voters, learner} - {leaves}))
-    assert target_voters(council.state) == target
+    assert get_target_voters(council.state) == target
     assert council.tip.voters == before
     enter = ConfigChange("enter-joint", before.voters, target)
     leave = ConfigChange("leave-joint", target, ())
-    assert next_step(council.state, council.tip.voters) == enter
+    assert next_config_change(council.state, council.tip.voters) == enter
     assert council.execute(step=leave).header.voters == before
     assert council.execute(step=enter).header.voters == VoterSets(before.voters, target)
-    assert next_step(council.state, council.tip.voters) == leave
+    assert next_config_change(council.state, council.tip.voters) == leave
     assert council.execute(step=enter).header.voters == VoterSets(before.voters, target)
     assert council.execute(step=leave).header.voters == VoterSets(target)
-    assert next_step(council.state, council.tip.voters) is None
+    assert next_config_change(council.state, council.tip.voters) is None
     assert council.execute(step=leave).header.voters == VoterSets(target)
 
 
@@ -340,7 +342,7 @@ def test_a_step_counts_only_if_an_earlier_block_decided_it(council: Council) -> 
     target = tuple(node_id for node_id in before.voters if node_id != leaves)
     enter = ConfigChange("enter-joint", before.voters, target)
     block = council.execute(council.ballot("tourism", proposal_id), step=enter)
-    assert target_voters(council.state) == target
+    assert get_target_voters(council.state) == target
     assert block.header.voters == before
     assert council.execute(step=enter).header.voters == VoterSets(before.voters, target)
 
@@ -349,7 +351,7 @@ def test_until_a_change_is_entered_another_decision_replaces_it(council: Council
     before = council.tip.voters
     first, second = council.node_of(STRANGER), council.node_of("health")
     council.change_voters((), (first,))
-    stale = next_step(council.state, before)
+    stale = next_config_change(council.state, before)
     council.change_voters((first,), (second,))
     assert council.execute(step=stale).header.voters == before
     council.step()
@@ -364,7 +366,7 @@ def test_a_change_that_is_taken_back_before_it_is_entered_leaves_no_step(
     leaves = council.node_of(STRANGER)
     council.change_voters((), (leaves,))
     council.change_voters((leaves,), ())
-    assert next_step(council.state, council.tip.voters) is None
+    assert next_config_change(council.state, council.tip.voters) is None
 
 
 def test_while_joint_no_voter_changes_and_a_ballot_may_be_cast_again_later(
@@ -374,7 +376,7 @@ def test_while_joint_no_voter_changes_and_a_ballot_may_be_cast_again_later(
     proposal_id = council.almost(RetireNode(council.node_of("health")))
     council.step()
     ballot = council.ballot("tourism", proposal_id)
-    assert council.codes(ballot) == ["voter-change-open"]
+    assert council.codes(ballot) == ["voter-change-in-progress"]
     council.step()
     council.accept(council.ballot("tourism", proposal_id))
     council.step()
@@ -388,43 +390,43 @@ def test_a_learner_comes_and_goes_while_the_voters_are_joint(council: Council) -
     learner = council.admit()
     council.decide_to(RetireNode(learner))
     council.step()
-    assert learner not in nodes(council.state)
+    assert learner not in get_active_nodes(council.state)
 
 
 def test_the_block_that_leaves_joint_may_decide_the_next_change(council: Council) -> None:
     council.change_voters((), (council.node_of(STRANGER),))
     proposal_id = council.almost(RetireNode(council.node_of("health")))
     council.step()
-    leave = next_step(council.state, council.tip.voters)
+    leave = next_config_change(council.state, council.tip.voters)
     block = council.execute(council.ballot("tourism", proposal_id), step=leave)
     assert not block.refused
     assert len(block.header.voters.voters) == 4
-    assert len(target_voters(council.state)) == 3
+    assert len(get_target_voters(council.state)) == 3
 
 
 @pytest.mark.parametrize("votes", [True, False])
 def test_a_successor_takes_the_place_or_starts_as_a_learner(council: Council, votes: bool) -> None:
     old, new = council.node_of("health"), signer("health/1/checkpoint").public_key
     council.decide_to(ReplaceNode(old, council.enrolment("health", 1), votes))
-    target = target_voters(council.state)
+    target = get_target_voters(council.state)
     assert (new in target) is votes
     assert old not in target
-    assert new in nodes(council.state)
-    known = member(council.state, "health")
+    assert new in get_active_nodes(council.state)
+    known = get_member(council.state, "health")
     assert known is not None
     assert known.nodes == (new,)
-    assert speaks_for(council.state, new, "health")
-    assert not speaks_for(council.state, old, "health")
-    retired = node(council.state, old)
+    assert may_act_for(council.state, new, "health")
+    assert not may_act_for(council.state, old, "health")
+    retired = get_node(council.state, old)
     assert retired is not None
     assert retired.retired_height == council.tip.height
 
 
 def test_a_learner_is_replaced_without_touching_the_voters(council: Council) -> None:
-    learner, before = council.admit(), target_voters(council.state)
+    learner, before = council.admit(), get_target_voters(council.state)
     council.decide_to(ReplaceNode(learner, council.enrolment(NEWCOMER, 1), False))
-    assert target_voters(council.state) == before
-    assert learner not in nodes(council.state)
+    assert get_target_voters(council.state) == before
+    assert learner not in get_active_nodes(council.state)
 
 
 def test_a_step_can_be_told_from_the_voters_around_it(council: Council) -> None:
@@ -432,9 +434,9 @@ def test_a_step_can_be_told_from_the_voters_around_it(council: Council) -> None:
     for _ in range(2):
         before, state = council.tip.voters, dict(council.state)
         council.step()
-        made = step_between(before, council.tip.voters)
+        made = config_change_between(before, council.tip.voters)
         assert voters_after(state, before, made) == council.tip.voters
-    assert step_between(council.tip.voters, council.tip.voters) is None
+    assert config_change_between(council.tip.voters, council.tip.voters) is None
 
 
 # Keys
@@ -481,17 +483,17 @@ def test_a_host_signs_for_a_department_until_that_revokes_the_hosts_key(council:
     first = signer("housing/more/1")
     asked = council.sign("housing", "grant.request", wanted(description="hosted"), by=first)
     council.accept(asked)
-    assert serving(council.state, "housing") == "health"
-    assert speaks_for(council.state, council.node_of("health"), "housing")
-    assert speaks_for(council.state, council.node_of("housing"), "housing")
-    assert not speaks_for(council.state, council.node_of("housing"), "health")
+    assert get_serving_department(council.state, "housing") == "health"
+    assert may_act_for(council.state, council.node_of("health"), "housing")
+    assert may_act_for(council.state, council.node_of("housing"), "housing")
+    assert not may_act_for(council.state, council.node_of("housing"), "health")
     assert council.codes(council.key_revoke("housing")) == ["last-key"]
     council.accept(council.key_add("housing", 2, host="transport"))
-    assert serving(council.state, "housing") == "transport"
+    assert get_serving_department(council.state, "housing") == "transport"
     assert department_of_key(council.state, first.public_key) is None
     second = signer("housing/more/2").public_key
     council.accept(council.key_revoke("housing", second))
-    assert serving(council.state, "housing") == "housing"
+    assert get_serving_department(council.state, "housing") == "housing"
     assert department_of_key(council.state, second) is None
 
 
@@ -499,14 +501,14 @@ def test_a_host_serves_its_guests_only_while_it_is_active(council: Council) -> N
     council.accept(council.key_add("housing", host="transport"))
     host, by = council.node_of("transport"), signer("housing/more/1")
     council.decide_to(SuspendDepartment("transport"))
-    assert not speaks_for(council.state, host, "housing")
+    assert not may_act_for(council.state, host, "housing")
     ended = council.sign("housing", "grant.withdraw", GrantDecision(council.grant_id, "?"), by=by)
-    assert council.codes(ended) == ["hosts-key"]
+    assert council.codes(ended) == ["host-key-not-allowed"]
     council.decide_to(ResumeDepartment("transport"))
-    assert speaks_for(council.state, host, "housing")
+    assert may_act_for(council.state, host, "housing")
     council.decide_to(RetireDepartment("transport"))
-    assert serving(council.state, "housing") == "housing"
-    assert not speaks_for(council.state, host, "housing")
+    assert get_serving_department(council.state, "housing") == "housing"
+    assert not may_act_for(council.state, host, "housing")
 
 
 def test_a_guest_acts_with_its_own_key_while_its_host_is_suspended(council: Council) -> None:
@@ -514,7 +516,7 @@ def test_a_guest_acts_with_its_own_key_while_its_host_is_suspended(council: Coun
     council.decide_to(SuspendDepartment("transport"))
     council.accept(council.decide("housing", "withdraw"))
     council.accept(council.key_add("housing", 2, host="health"))
-    assert speaks_for(council.state, council.node_of("health"), "housing")
+    assert may_act_for(council.state, council.node_of("health"), "housing")
 
 
 def test_a_suspended_department_takes_its_keys_back_from_a_thief(council: Council) -> None:
@@ -527,7 +529,7 @@ def test_a_suspended_department_takes_its_keys_back_from_a_thief(council: Counci
 def test_a_recovery_ends_hosting(council: Council) -> None:
     council.accept(council.key_add("health", host="housing"))
     council.accept(council.key_recover("health"))
-    assert serving(council.state, "health") == "health"
+    assert get_serving_department(council.state, "health") == "health"
     assert department_of_key(council.state, signer("health/more/1").public_key) is None
 
 
@@ -536,7 +538,7 @@ def test_ballots_revoke_even_the_last_key_and_an_enrolment_brings_another(
 ) -> None:
     key = council.city.record_signer("health").public_key
     council.decide_to(RevokeKey(key))
-    known = member(council.state, "health")
+    known = get_member(council.state, "health")
     assert known is not None
     assert known.record_keys == ()
     assert council.codes(council.key_add("health")) == ["unknown-key"]
@@ -570,7 +572,7 @@ def test_a_thief_of_a_record_key_cannot_prevent_a_recovery(council: Council) -> 
     early = council.sign("health", "key.add", KeyAdd(body.key, body.signature), by=thief)
     assert council.codes(early) == ["invalid-enrolment"]
     council.accept(recovery)
-    known = member(council.state, "health")
+    known = get_member(council.state, "health")
     assert known is not None and known.record_keys == (body.key.key,)
     assert council.codes(council.key_add("health", 40, by=thief)) == ["unknown-key"]
 
@@ -608,7 +610,7 @@ def test_the_recovery_key_and_the_title_that_are_enrolled_last_count(council: Co
     signers = [signer(f"health/7/{purpose}") for purpose in purposes]
     enrolment = enrolment_of(described, council.city.ledger_id, signers).signed()
     council.decide_to(AdmitNode(enrolment))
-    known = member(council.state, "health")
+    known = get_member(council.state, "health")
     assert known is not None and known.title == "Health"
     assert council.codes(council.key_recover("health")) == ["invalid-enrolment"]
     council.accept(council.key_recover("health", recovery="health/7"))
@@ -630,5 +632,5 @@ def test_a_proposal_in_the_state_says_what_its_record_said(council: Council) -> 
         "expires_ms": block.header.time_ms + 30 * DAY_MS,
         "ballots": (CastVote("civil-affairs", True, record.header.created_ms),),
     }
-    assert member(council.state, "nobody") is None
-    assert node(council.state, token("nobody")) is None
+    assert get_member(council.state, "nobody") is None
+    assert get_node(council.state, token("nobody")) is None

@@ -8,7 +8,7 @@ import pytest
 from support.factories import Consortium, joining_enrolment, signer
 
 from contracts import consortium
-from contracts.governance import proposal
+from contracts.governance import get_proposal
 from contracts.membership import (
     Action,
     AdmitDepartment,
@@ -35,7 +35,7 @@ CITY = Consortium(
 )
 NEWCOMERS = ("fisheries", "parks")
 EVERYBODY = (*CITY.departments, *NEWCOMERS)
-SETTINGS = ("node-ballots-percent", "record-skew-ms", "voters-max", "voters-min", "colour")
+SETTINGS = ("node-threshold-percent", "record-skew-ms", "voters-max", "voters-min", "colour")
 
 
 @cache
@@ -126,7 +126,7 @@ class Choices:
     def setting(self) -> tuple[str, int]:
         """A setting and a value near its bounds or within."""
         name = self._random.choice(SETTINGS)
-        if name == "node-ballots-percent":
+        if name == "node-threshold-percent":
             return name, self._random.choice((49, 50, 66, 99, 100))
         return name, self._random.randrange(7)
 
@@ -170,8 +170,8 @@ class Both:
             keys={record_key(name, 0): name for name in CITY.departments},
             nodes={node_id(name, 0): name for name in CITY.departments},
             target=set(genesis.voters),
-            settings={name: consortium.setting(self.real.state, name) for name in rules},
-            bounds={name: (rule.least, rule.greatest) for name, rule in rules.items()},
+            settings={name: consortium.get_setting(self.real.state, name) for name in rules},
+            bounds={name: (rule.minimum, rule.maximum) for name, rule in rules.items()},
             voters=set(genesis.voters),
             used={key for entry in genesis.departments for key in entry.keys()},
         )
@@ -251,7 +251,7 @@ class Both:
     def _step(self, step: str | None) -> ConfigChange | None:
         """The step that is due, one that once was, or one that leaves joint."""
         voters = self.real.tip.voters
-        due = consortium.next_step(self.real.state, voters)
+        due = consortium.next_config_change(self.real.state, voters)
         made = {
             None: None,
             "due": due,
@@ -269,7 +269,7 @@ class Both:
         state, dumb = self.real.state, self.dumb
         status = {}
         for name in EVERYBODY:
-            known = consortium.member(state, name)
+            known = consortium.get_member(state, name)
             if known is not None:
                 status[name] = known.status
                 assert set(known.record_keys) == set(dumb.keys_of(name))
@@ -277,17 +277,17 @@ class Both:
                     node for node, owner in dumb.nodes.items() if owner == name
                 }
         assert status == dumb.status
-        assert list(consortium.departments_in_force(state)) == sorted(dumb.active())
-        assert consortium.nodes(state) == tuple(sorted(dumb.nodes))
-        assert set(consortium.target_voters(state)) == dumb.target
+        assert list(consortium.get_active_departments(state)) == sorted(dumb.active())
+        assert consortium.get_active_nodes(state) == tuple(sorted(dumb.nodes))
+        assert set(consortium.get_target_voters(state)) == dumb.target
         incoming = dumb.incoming or set()
         assert self.real.tip.voters == VoterSets(
             tuple(sorted(dumb.voters)), tuple(sorted(incoming))
         )
         for name, value in dumb.settings.items():
-            assert consortium.setting(state, name) == value
+            assert consortium.get_setting(state, name) == value
         for idea_id in self.ids:
-            known_idea = proposal(state, idea_id)
+            known_idea = get_proposal(state, idea_id)
             idea = dumb.ideas.get(idea_id)
             assert (known_idea is None) is (idea is None)
             if known_idea is not None and idea is not None:
@@ -296,7 +296,7 @@ class Both:
         assert dumb.active()
         assert dumb.target <= set(dumb.nodes)
         for voter in (*dumb.voters, *incoming):
-            assert consortium.node(state, voter) is not None
+            assert consortium.get_node(state, voter) is not None
 
 
 def governed(councils: range) -> tuple[set[str], int]:

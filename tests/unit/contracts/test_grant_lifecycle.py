@@ -5,7 +5,7 @@ import itertools
 import pytest
 from support.factories import START_MS
 
-from contracts.grants import GrantAmend, overdue, turn
+from contracts.grants import GrantAmend, get_next_action, is_overdue
 from contracts.limits import Counts
 from contracts.membership import RetireDepartment, SuspendDepartment
 from ledger.records import Record
@@ -140,7 +140,7 @@ def test_a_part_is_in_force_at_once_and_the_request_stays_visible(stage: Stage) 
     stage.accept(stage.approve_part(PROVIDER, grant_id, fields=("district",), exchanges_max=1))
     known = stage.grant(grant_id)
     assert (known.status, known.request.fields) == ("approved", ("district",))
-    assert (known.request.limits.exchanges_max, known.wanted) == (1, asked)
+    assert (known.request.limits.exchanges_max, known.original_request) == (1, asked)
     stage.accept(stage.receipts(grant_id=grant_id))
     assert stage.codes(stage.receipts(grant_id=grant_id)) == ["exchanges-exhausted"]
 
@@ -168,12 +168,12 @@ def test_the_next_version_is_whole_again(stage: Stage) -> None:
     stage.accept(stage.sign(CONSUMER, "grant.amend", GrantAmend(grant_id, wanted())))
     stage.accept(stage.reply(PROVIDER, "approve", grant_id, version=2))
     known = stage.grant(grant_id)
-    assert (known.request.fields, known.wanted) == (wanted().fields, None)
+    assert (known.request.fields, known.original_request) == (wanted().fields, None)
 
 
 def test_a_grant_says_whose_turn_it_is(stage: Stage) -> None:
     def turn_of(grant_id: bytes) -> tuple[tuple[str, ...], str, bool] | None:
-        found = turn(stage.state, stage.grant(grant_id), time_ms=stage.time_ms)
+        found = get_next_action(stage.state, stage.grant(grant_id), time_ms=stage.time_ms)
         return None if found is None else (found.departments, found.action, found.due_ms is None)
 
     grant_id = stage.requested(dataset=co_approved(stage))
@@ -241,7 +241,7 @@ def test_a_refused_amendment_leaves_the_version_in_force_and_the_next_has_a_new_
     )
     stage.accept(amendment(stage))
     assert stage.codes(stage.reply(PROVIDER, "approve", stage.grant_id, version=2)) == [
-        "other-version"
+        "version-mismatch"
     ]
     stage.accept(stage.reply(PROVIDER, "approve", stage.grant_id, version=3))
     assert (stage.grant().version, stage.grant().versions) == (3, 3)
@@ -305,7 +305,7 @@ def test_no_receipt_gets_past_a_suspension_and_every_one_gets_past_the_resumptio
 def late(ledger: Ledger, grant_id: bytes, days: float) -> bool:
     """Whether the deciders are late so many days after the ledger's newest block."""
     known = next(each for each in ledger.grants() if each.grant_id == grant_id)
-    return overdue(ledger.state, known, time_ms=ledger.tip.time_ms + int(days * DAY_MS))
+    return is_overdue(ledger.state, known, time_ms=ledger.tip.time_ms + int(days * DAY_MS))
 
 
 def test_a_request_is_overdue_after_the_working_days_of_its_class(stage: Stage) -> None:

@@ -11,10 +11,10 @@ from contracts.grants import (
     GrantEvent,
     PendingVersion,
     Suspension,
-    exhausted,
-    grant,
+    check_grant_valid,
+    check_limits,
+    get_grant,
     parse_grant,
-    standing,
 )
 from contracts.limits import Counts
 from ledger.codec import encode
@@ -52,9 +52,9 @@ def test_a_request_leaves_a_grant_with_the_records_id_on_both_lists(stage: Stage
         decided=asked,
         pending=waits,
         emergency=None,
-        acts=EMPTY_LIST.append([record.record_id]),
+        events=EMPTY_LIST.append([record.record_id]),
     )
-    assert known.asked == wanted()
+    assert known.latest_request == wanted()
     where = f"{PROVIDER}/{PEOPLE}".encode()
     both = [stage.grant_id, record.record_id]
     assert stage.lists[b"list/grants/" + where] == both
@@ -73,7 +73,7 @@ def test_a_decision_leaves_who_where_and_why(stage: Stage) -> None:
 
 
 def test_an_unknown_grant_is_none_and_a_damaged_one_is_malformed(stage: Stage) -> None:
-    assert grant(stage.state, token("none")) is None
+    assert get_grant(stage.state, token("none")) is None
     with pytest.raises(Malformed, match="grant"):
         parse_grant(b"\xc1")
 
@@ -106,9 +106,9 @@ def test_a_request_may_name_every_field_of_the_widest_dataset(stage: Stage) -> N
         emergency=None,
         deferral=Deferral(2**62, "因" * 500, act),
         also_suspended=(Suspension("因" * 500, act),) * 8,
-        acts=head,
+        events=head,
         receipts=head,
-        wanted=full,
+        original_request=full,
     )
     assert parse_grant(encode(largest)) == largest
 
@@ -132,7 +132,7 @@ def test_a_grants_list_heads_have_a_hash_for_each_set_bit(stage: Stage, which: s
 def test_a_grant_holds_from_its_start_until_just_before_its_end(
     stage: Stage, time_ms: int, code: str | None
 ) -> None:
-    refusal = standing(stage.state, stage.grant(), time_ms=time_ms)
+    refusal = check_grant_valid(stage.state, stage.grant(), time_ms=time_ms)
     assert (None if refusal is None else refusal.code) == code
 
 
@@ -145,21 +145,21 @@ def test_a_receipt_in_a_block_at_the_very_end_of_the_validity_is_refused(stage: 
 
 
 def test_a_grant_on_a_dataset_that_the_state_lacks_lets_nothing_through(stage: Stage) -> None:
-    refusal = standing({}, stage.grant(), time_ms=START_MS)
+    refusal = check_grant_valid({}, stage.grant(), time_ms=START_MS)
     assert refusal is not None
     assert refusal.code == "dataset-withdrawn"
 
 
 def test_no_limit_means_no_limit(stage: Stage) -> None:
     known = stage.grant(stage.granted(exchanges_max=0, rows_max=0))
-    assert exhausted(known, Counts(10**9, 10**9, 10**9), time_ms=START_MS) is None
+    assert check_limits(known, Counts(10**9, 10**9, 10**9), time_ms=START_MS) is None
 
 
 def test_limits_are_inclusive(stage: Stage) -> None:
     known = stage.grant()
-    assert exhausted(known, Counts(5, 50), time_ms=START_MS) is None
+    assert check_limits(known, Counts(5, 50), time_ms=START_MS) is None
     for exchanges, rows, code in ((6, 50, "exchanges-exhausted"), (5, 51, "rows-exhausted")):
-        refusal = exhausted(known, Counts(exchanges, rows), time_ms=START_MS)
+        refusal = check_limits(known, Counts(exchanges, rows), time_ms=START_MS)
         assert refusal is not None
         assert refusal.code == code
 

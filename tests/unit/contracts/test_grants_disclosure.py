@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from contracts.membership import ChangeSetting
-from contracts.usage_index import disclosed
+from contracts.usage_index import is_disclosed
 from unit.contracts.acts import amendment, deferral, deferred
 from unit.contracts.council import Council
 from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, Stage
@@ -13,9 +13,9 @@ from unit.contracts.harness import CONSUMER, DAY_MS, PROVIDER, Stage
 def test_a_deferral_ends_by_itself_and_never_for_an_earlier_index(stage: Stage) -> None:
     grant_id = deferred(stage)
     ends_ms = stage.grant(grant_id).disclosed_from_ms
-    assert not disclosed(stage.grant(grant_id), ends_ms - 1)
-    assert disclosed(stage.grant(grant_id), ends_ms)
-    assert disclosed(stage.grant(), 0)
+    assert not is_disclosed(stage.grant(grant_id), ends_ms - 1)
+    assert is_disclosed(stage.grant(grant_id), ends_ms)
+    assert is_disclosed(stage.grant(), 0)
 
 
 @pytest.mark.parametrize("days", [1, 5], ids=["earlier", "later"])
@@ -27,10 +27,10 @@ def test_a_decider_moves_the_end_with_a_reason(stage: Stage, days: int) -> None:
     known = stage.grant(grant_id)
     assert known.deferral is not None
     assert known.deferral.reason == "a witness is still to be heard"
-    assert known.deferral.act.department == PROVIDER
+    assert known.deferral.event.department == PROVIDER
     assert (known.disclosed_from_ms < before.disclosed_from_ms) == (days == 1)
     assert known.request == before.request
-    assert known.acts.count == before.acts.count + 1
+    assert known.events.count == before.events.count + 1
 
 
 def test_one_decider_hides_no_exchange_for_longer_than_the_setting(stage: Stage) -> None:

@@ -27,7 +27,7 @@ def test_a_chunk_leaves_under_a_certified_receipt_within_the_window(stage: Stage
 
 
 def test_nothing_leaves_after_the_window_nor_before_the_certificate(stage: Stage) -> None:
-    assert code(stage, opened(stage), monotonic_ms=11_001) == "release-window-over"
+    assert code(stage, opened(stage), monotonic_ms=11_001) == "release-window-expired"
     assert code(stage, opened(stage), certified_height=9) == "not-certified"
     assert code(stage, ReleaseGate(stage.grant_id, 1_000)) == "not-certified"
 

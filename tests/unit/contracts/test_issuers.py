@@ -5,30 +5,40 @@ import pytest
 from support import id_tokens
 from support.factories import sign_in_issuer, signer
 
-from contracts.issuers import ISSUERS_MAX, Issuer, IssuerKey, issuer_values, issuers, portals
-from contracts.issuers import read_issuer as read
-from contracts.membership import EndIssuer, NameIssuer
+from contracts.issuers import (
+    ISSUERS_MAX,
+    Issuer,
+    IssuerKey,
+    get_issuers,
+    get_portal_departments,
+    issuer_to_json,
+)
+from contracts.issuers import issuer_from_json as read
+from contracts.membership import AddIssuer, RemoveIssuer
 from ledger.errors import Malformed
 from unit.contracts.council import Council
 
 
 def test_ballots_name_an_issuer_replace_its_keys_and_end_it() -> None:
     council, issuer = Council(), sign_in_issuer("health")
-    council.decide_to(NameIssuer(issuer))
-    assert (issuers(council.state), portals(council.state)) == ((issuer,), {"health"})
+    council.decide_to(AddIssuer(issuer))
+    assert (get_issuers(council.state), get_portal_departments(council.state)) == (
+        (issuer,),
+        {"health"},
+    )
     key = IssuerKey("2028", "EdDSA", signer("the next key").public_key)
     renewed = msgspec.structs.replace(issuer, keys=(key,))
-    council.decide_to(NameIssuer(renewed))
-    assert issuers(council.state) == (renewed,)
-    council.decide_to(EndIssuer(issuer.url))
-    assert issuers(council.state) == ()
+    council.decide_to(AddIssuer(renewed))
+    assert get_issuers(council.state) == (renewed,)
+    council.decide_to(RemoveIssuer(issuer.url))
+    assert get_issuers(council.state) == ()
 
 
 def test_as_many_issuers_count_as_are_allowed() -> None:
     council, issuer = Council(), sign_in_issuer("health")
     for number in range(ISSUERS_MAX):
-        council.decide_to(NameIssuer(msgspec.structs.replace(issuer, url=f"https://id{number}")))
-    one_more = council.proposal(NameIssuer(issuer))
+        council.decide_to(AddIssuer(msgspec.structs.replace(issuer, url=f"https://id{number}")))
+    one_more = council.proposal(AddIssuer(issuer))
     assert council.codes(one_more) == ["limit-reached"]
 
 
@@ -38,8 +48,8 @@ def test_a_published_key_comes_back_as_it_was(algorithm: str) -> None:
     named = id_tokens.described(key, portals=[{"department": "health", "client_id": "my-data"}])
     issuer = read(named)
     assert [each.algorithm for each in issuer.keys] == [algorithm]
-    assert read(issuer_values(issuer)) == issuer
-    Council().decide_to(NameIssuer(issuer))
+    assert read(issuer_to_json(issuer)) == issuer
+    Council().decide_to(AddIssuer(issuer))
 
 
 def changed(**changes: object) -> Issuer:
@@ -63,7 +73,7 @@ KEY = sign_in_issuer().keys[0]
 )
 def test_a_faulty_issuer_is_refused(issuer: Issuer, code: str) -> None:
     council = Council()
-    assert council.codes(council.proposal(NameIssuer(issuer))) == [code]
+    assert council.codes(council.proposal(AddIssuer(issuer))) == [code]
 
 
 @pytest.mark.parametrize(

@@ -35,8 +35,8 @@ MONDAY_MS = 1_790_000_000_000 - 1_790_000_000_000 % 86_400_000
     ],
 )
 def test_hours_are_local_and_may_pass_midnight(hours: Hours, minute: int, inside: bool) -> None:
-    assert hours.contain(MONDAY_MS + minute * MINUTE_MS) is inside
-    assert hours.contain(MONDAY_MS + minute * MINUTE_MS + MINUTE_MS - 1) is inside
+    assert hours.contains(MONDAY_MS + minute * MINUTE_MS) is inside
+    assert hours.contains(MONDAY_MS + minute * MINUTE_MS + MINUTE_MS - 1) is inside
 
 
 def test_a_rate_counts_in_windows_that_begin_at_multiples_of_their_length(stage: Stage) -> None:
@@ -75,7 +75,7 @@ def test_a_limit_is_passed_exactly_when_the_sum_is_beyond_it(
     total = used.plus(more)
     sums = (total.exchanges, total.rows, total.size_bytes)
     passed = any(limit and value > limit for limit, value in zip(most, sums, strict=True))
-    assert (limits.beyond(used, more, name="x") is not None) is passed
+    assert (limits.check_quotas(used, more, name="x") is not None) is passed
 
 
 def test_what_is_derived_is_let_through_while_its_origins_stand(stage: Stage) -> None:
@@ -85,7 +85,7 @@ def test_what_is_derived_is_let_through_while_its_origins_stand(stage: Stage) ->
     stage.accept(stage.receipts(grant_id=grant_id, department="housing"))
     stage.accept(stage.decide(PROVIDER, "suspend", origin))
     late = stage.receipts(grant_id=grant_id, department="housing")
-    assert stage.codes(late) == ["origin-ended"]
+    assert stage.codes(late) == ["origin-grant-invalid"]
     stage.accept(stage.decide(PROVIDER, "resume", origin))
     stage.accept(stage.receipts(grant_id=grant_id, department="housing"))
 
@@ -98,12 +98,12 @@ HOURS = st.builds(
 @given(HOURS, HOURS)
 def test_shared_hours_are_those_that_both_contain(first: Hours, second: Hours) -> None:
     def contained(hours: Hours) -> list[bool]:
-        return [hours.contain(minute * MINUTE_MS) for minute in range(1_440)]
+        return [hours.contains(minute * MINUTE_MS) for minute in range(1_440)]
 
     if first.from_minute == first.until_minute or second.from_minute == second.until_minute:
         return  # no limits have such hours
     both = [x and y for x, y in zip(contained(first), contained(second), strict=True)]
-    shared = first.shared(second)
+    shared = first.intersect(second)
     if isinstance(shared, Hours):
         assert contained(shared) == both
     else:
@@ -114,8 +114,8 @@ def test_shared_limits_are_the_tighter_ones() -> None:
     first = Limits(exchanges_max=5, rate=Rate(10, 60_000), subjects_named=True)
     second = Limits(exchanges_max=9, rows_max=20, rate=Rate(3, 60_000))
     both = Limits(exchanges_max=5, rows_max=20, rate=Rate(3, 60_000), subjects_named=True)
-    assert first.shared(second) == second.shared(first) == both
-    assert first.shared(Limits()) == first
+    assert first.intersect(second) == second.intersect(first) == both
+    assert first.intersect(Limits()) == first
 
 
 def test_a_renewal_begins_its_rate_anew(stage: Stage) -> None:
@@ -130,7 +130,7 @@ def test_a_renewal_begins_its_rate_anew(stage: Stage) -> None:
 def test_neither_hours_nor_rate_bind_receipts_of_data_that_is_carried_elsewhere(
     stage: Stage,
 ) -> None:
-    stage.accept(stage.publish("archive", carried="elsewhere"))
+    stage.accept(stage.publish("archive", delivery="external"))
     minute = START_MS % DAY_MS // MINUTE_MS
     limits = {"hours": Hours(minute, minute + 1, "+00:00"), "rate": Rate(1, DAY_MS)}
     grant_id = stage.granted(dataset="archive", **limits)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from contracts.limits import BYTES_LEAST, ROWS_LEAST, stepped, stepped_bytes
+from contracts.limits import BYTES_MIN, ROWS_MIN, round_up_bytes, round_up_count
 
 
 @pytest.mark.parametrize(
@@ -10,7 +10,7 @@ from contracts.limits import BYTES_LEAST, ROWS_LEAST, stepped, stepped_bytes
     [(0, 10), (1, 10), (10, 10), (11, 20), (21, 50), (51, 100), (999, 1_000), (1_001, 2_000)],
 )
 def test_rows_and_persons_are_rounded_up_to_one_two_or_five(number: int, said: int) -> None:
-    assert stepped(number) == said and ROWS_LEAST == 10
+    assert round_up_count(number) == said and ROWS_MIN == 10
 
 
 @pytest.mark.parametrize(
@@ -18,8 +18,8 @@ def test_rows_and_persons_are_rounded_up_to_one_two_or_five(number: int, said: i
     [(0, 10_000), (10_000, 10_000), (10_001, 20_000), (3_000_000, 5_000_000)],
 )
 def test_bytes_are_rounded_up_from_ten_thousand_on(size_bytes: int, said: int) -> None:
-    assert stepped_bytes(size_bytes) == said and BYTES_LEAST == 10_000
+    assert round_up_bytes(size_bytes) == said and BYTES_MIN == 10_000
 
 
 def test_a_number_beyond_every_step_stays_within_the_format() -> None:
-    assert stepped(2**63 - 1) == stepped_bytes(2**63 - 1) == 5 * 10**18 < 2**63
+    assert round_up_count(2**63 - 1) == round_up_bytes(2**63 - 1) == 5 * 10**18 < 2**63

@@ -85,13 +85,16 @@ def test_two_busy_months_of_any_city_are_judged_as_the_oracle_judges_them(seed: 
 
 BROKEN = {
     "anybody may stop a grant": (
-        "contracts.grant_lifecycle.may_stop",
+        "contracts.grant_lifecycle.check_is_approver",
         lambda known, department: None,
     ),
-    "no limit counts": ("contracts.exchanges.exhausted", lambda known, more, *, time_ms: None),
-    "nothing is too late": ("contracts.exchanges.standing", lambda view, known, *, time_ms: None),
+    "no limit counts": ("contracts.exchanges.check_limits", lambda known, more, *, time_ms: None),
+    "nothing is too late": (
+        "contracts.exchanges.check_grant_valid",
+        lambda view, known, *, time_ms: None,
+    ),
     "any policy may be cited": (
-        "contracts.policies._uncited",
+        "contracts.policies._check_citation",
         lambda context, grant_id, cited: None,
     ),
     "nobody is late": ("month.overdue", lambda view, known, *, time_ms: False),

@@ -1,7 +1,7 @@
 """Every code in the table of refusals has a case that provokes it, and each case is run here.
 
-The two codes that only a provider's gateway gives come from `exchanges.admissible`, on a request
-instead of a record.
+The two codes that only a provider's gateway gives come from `exchanges.check_exchange_request`, on
+a request instead of a record.
 """
 
 import msgspec
@@ -9,7 +9,7 @@ import pytest
 from support.factories import Consortium
 
 from contracts.catalogue import DatasetWithdraw
-from contracts.exchanges import ExchangeRequest, admissible
+from contracts.exchanges import ExchangeRequest, check_exchange_request
 from contracts.refusals import REFUSALS, Refusal
 from contracts.registry import CONTRACTS, Contract
 from contracts.state import Context
@@ -33,8 +33,8 @@ from unit.contracts.refused_by_governance import ALL_CASES
 from unit.contracts.refused_by_machine import Case
 
 PROVIDER_SIDE = (
-    "carried-elsewhere",
-    "not-granted-field",
+    "delivered-externally",
+    "field-not-granted",
     "subjects-not-named",
     "subjects-exhausted",
     "query-refused",
@@ -109,7 +109,7 @@ def asked(stage: Stage, **changes: object) -> ExchangeRequest:
 
 def admitted(stage: Stage, provider: str = PROVIDER, **changes: object) -> str | None:
     """The code with which the provider has to deny the request; None if it may serve it."""
-    refusal = admissible(
+    refusal = check_exchange_request(
         stage.state,
         stage.grant(),
         asked(stage, **changes),
@@ -122,9 +122,9 @@ def admitted(stage: Stage, provider: str = PROVIDER, **changes: object) -> str |
 GATEWAY_CASES = {
     "not-the-provider": {"provider": STRANGER},
     "not-the-consumer": {"consumer": STRANGER},
-    "other-version": {"grant_version": 2},
+    "version-mismatch": {"grant_version": 2},
     "purpose-mismatch": {"purpose": "dpv:ScientificResearch"},
-    "not-granted-field": {"fields": ("insured", "person")},
+    "field-not-granted": {"fields": ("insured", "person")},
 }
 
 

@@ -1,10 +1,10 @@
 """Documents of the consortium: one department puts them forward, the ballots put them in force."""
 
-from contracts.calendars import DEFAULT_CALENDAR, Calendar, calendar_in_force
-from contracts.grants import overdue
+from contracts.calendars import DEFAULT_CALENDAR, Calendar, get_calendar
+from contracts.grants import is_overdue
 from contracts.membership import AdoptDocument
 from contracts.shared_documents import DocumentPublish
-from contracts.vocabularies import DEFAULT_TERMS, Term, Vocabulary, terms_in_force
+from contracts.vocabularies import DEFAULT_TERMS, Term, Vocabulary, get_current_terms
 from ledger.codec import encode
 from unit.contracts.acts import put_forward
 from unit.contracts.council import Council
@@ -15,9 +15,9 @@ def test_a_calendar_is_in_force_once_the_departments_have_decided_so() -> None:
     council = Council()
     publication, adoption = put_forward(council)
     council.accept(publication)
-    assert calendar_in_force(council.state) == DEFAULT_CALENDAR
+    assert get_calendar(council.state) == DEFAULT_CALENDAR
     council.decide_to(adoption)
-    adopted = calendar_in_force(council.state)
+    adopted = get_calendar(council.state)
     assert (adopted.utc_offset, adopted.holidays) == ("+08:00", ("2026-10-01",))
     assert council.codes(council.proposal(adoption)) == ["nothing-to-change"]
     council.verify()
@@ -32,10 +32,10 @@ def test_a_holiday_that_is_adopted_late_moves_the_deadlines_it_touches() -> None
     record = council.sign(STRANGER, "document.publish", body, document=document)
     council.accept(record)
     late_ms = council.tip.time_ms + 4 * DAY_MS
-    assert overdue(council.state, council.grant(grant_id), time_ms=late_ms)
+    assert is_overdue(council.state, council.grant(grant_id), time_ms=late_ms)
     assert record.header.attached is not None
     council.decide_to(AdoptDocument("calendar", STRANGER, record.header.attached.digest))
-    assert not overdue(council.state, council.grant(grant_id), time_ms=late_ms)
+    assert not is_overdue(council.state, council.grant(grant_id), time_ms=late_ms)
     council.verify()
 
 
@@ -51,7 +51,7 @@ def test_requests_name_the_terms_of_the_vocabulary_that_was_adopted() -> None:
     council.accept(record)
     asked = council.sign(CONSUMER, "grant.request", wanted(purpose="city:SocialHousing"))
     assert council.codes(asked) == ["unknown-purpose"]
-    assert terms_in_force(council.state) == DEFAULT_TERMS
+    assert get_current_terms(council.state) == DEFAULT_TERMS
     assert record.header.attached is not None
     council.decide_to(AdoptDocument("vocabulary", CONSUMER, record.header.attached.digest))
     council.requested(purpose="city:SocialHousing")

@@ -5,11 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from contracts import state
-from contracts.state import STATE_READS_MAX, Context, Overlay, read
+from contracts.state import STATE_OPERATIONS_MAX, Context, Overlay, read
 from ledger.blocks import VoterSets
 from ledger.codec import Decoder, Format, encode
 from ledger.errors import Malformed
-from ledger.tree import EMPTY_LIST, parse_list_head, rebuilds
+from ledger.tree import EMPTY_LIST, matches_head, parse_list_head
 
 NAMES = st.from_regex(r"[a-z0-9](?:[a-z0-9-]{0,4}[a-z0-9])?", fullmatch=True)
 DIGESTS = st.binary(min_size=32, max_size=32)
@@ -44,7 +44,7 @@ def test_items_are_numbered_on_and_rebuild_the_head(batches: list[list[bytes]]) 
         stored |= overlay.writes
         items += batch
     if items:
-        assert rebuilds(parse_list_head(stored[b"list/x"]), items)
+        assert matches_head(parse_list_head(stored[b"list/x"]), items)
 
 
 class Number(Format, frozen=True):
@@ -84,10 +84,10 @@ def test_a_dropped_record_leaves_nothing_and_a_kept_one_everything(acts) -> None
             overlay.append(b"list/" + key, [bytes([number])])
             items.append(bytes([number]))
         elif act == "keep":
-            overlay.keep()
+            overlay.commit()
             kept = (dict(writes), list(items))
         elif act == "block":
-            overlay.keep()
+            overlay.commit()
             for at, _, item in overlay.items:
                 everything.setdefault(at[5:], []).append(item)
             view |= overlay.writes
@@ -95,7 +95,7 @@ def test_a_dropped_record_leaves_nothing_and_a_kept_one_everything(acts) -> None
             writes, items = {}, []
             kept = ({}, [])
         elif act == "drop":
-            overlay.drop()
+            overlay.rollback()
             writes, items = dict(kept[0]), list(kept[1])
         expected = writes.get(key, view.get(key))
         assert overlay.get(key) == expected
@@ -109,7 +109,7 @@ def test_a_dropped_record_leaves_nothing_and_a_kept_one_everything(acts) -> None
             listed = everything.get(name, []) + [
                 item for at, _, item in overlay.items if at == b"list/" + name
             ]
-            assert rebuilds(EMPTY_LIST if head is None else parse_list_head(head), listed)
+            assert matches_head(EMPTY_LIST if head is None else parse_list_head(head), listed)
 
 
 def test_a_damaged_head_is_no_mistake_of_the_contract() -> None:
@@ -119,7 +119,7 @@ def test_a_damaged_head_is_no_mistake_of_the_contract() -> None:
 
 def test_a_record_may_cause_so_many_operations_and_no_more() -> None:
     overlay = Overlay({})
-    for _ in range(STATE_READS_MAX):
+    for _ in range(STATE_OPERATIONS_MAX):
         overlay.get(b"a")
     with pytest.raises(AssertionError, match="too many"):
         overlay.get(b"a")
@@ -140,19 +140,19 @@ def test_no_two_things_share_a_key(
         *(state.dataset_key(*pair) for pair in pairs),
         *(state.grants_list(*pair) for pair in pairs),
         *(state.policy_key(*pair) for pair in pairs),
-        *(state.held_list(*triple) for triple in triples),
+        *(state.consumer_grants_list(*triple) for triple in triples),
         *(state.record_key_key(digest) for digest in digests),
         *(state.node_key(digest) for digest in digests),
         *(state.grant_key(digest) for digest in digests),
         *(state.receipts_list(digest) for digest in digests),
-        *(state.acts_list(digest) for digest in digests),
+        *(state.grant_events_list(digest) for digest in digests),
         *(state.emergencies_key(name) for name in names),
         state.emergencies_list(),
-        state.questions_list(),
+        state.inquiries_list(),
         state.INDEXES_LIST,
-        *(state.asked_list(name) for name in names),
-        *(state.question_key(digest) for digest in digests),
-        *(state.in_force_key(kind) for kind in ("calendar", "vocabulary")),
+        *(state.opened_inquiries_list(name) for name in names),
+        *(state.inquiry_key(digest) for digest in digests),
+        *(state.adopted_document_key(kind) for kind in ("calendar", "vocabulary")),
         *(state.candidate_key(kind, name) for kind in ("calendar", "vocabulary") for name in names),
     ]
     assert len(keys) == len(set(keys))

@@ -9,13 +9,13 @@ from support.factories import START_MS, Consortium
 
 from contracts.catalogue import DatasetOffer
 from contracts.exchanges import Receipts
-from contracts.governance import TRIES_MAX
+from contracts.governance import ATTEMPTS_MAX
 from contracts.grants import GrantApprove
 from contracts.membership import ChangeSetting
 from contracts.refusals import Refusal
 from contracts.registry import CONTRACTS
-from contracts.state import STATE_READS_MAX, Context
-from contracts.state_machine import BlockExecution, candidate, genesis_tip, parse_tip
+from contracts.state import STATE_OPERATIONS_MAX, Context
+from contracts.state_machine import BlockExecution, genesis_tip, parse_candidate, parse_tip
 from ledger.blocks import VoterSets
 from ledger.errors import Malformed
 from ledger.records import assemble_record
@@ -95,12 +95,12 @@ def test_the_tip_of_genesis_has_no_leaf_and_names_the_voters(ledger: Ledger) -> 
 
 def test_bytes_become_a_candidate_whose_signature_does_not_count_yet(ledger: Ledger) -> None:
     record = published(ledger)
-    assert candidate(record.to_bytes()).record == record
-    assert not candidate(record.to_bytes()).signature_valid
+    assert parse_candidate(record.to_bytes()).record == record
+    assert not parse_candidate(record.to_bytes()).signature_valid
     assert judged(record).signature_valid
-    wrong = candidate(b"")
+    wrong = parse_candidate(b"")
     assert wrong.record is None
-    assert wrong.fault.startswith("record: ")
+    assert wrong.parse_error.startswith("record: ")
 
 
 # Windows
@@ -194,10 +194,10 @@ def test_one_departments_quota_does_not_stop_another() -> None:
 def test_a_block_judges_few_proposals_of_one_department_even_if_it_refuses_them() -> None:
     council = Council()
     wrong = ChangeSetting("no-such-setting", 1)
-    sent = [council.proposal(wrong) for _ in range(TRIES_MAX + 2)]
+    sent = [council.proposal(wrong) for _ in range(ATTEMPTS_MAX + 2)]
     codes = council.codes(*sent, council.proposal(wrong, "health"))
-    assert codes[TRIES_MAX:] == ["quota-exceeded"] * 2 + codes[:1]
-    assert len(set(codes[:TRIES_MAX])) == 1
+    assert codes[ATTEMPTS_MAX:] == ["quota-exceeded"] * 2 + codes[:1]
+    assert len(set(codes[:ATTEMPTS_MAX])) == 1
     assert council.codes(sent[-1]) == codes[:1]
 
 
@@ -296,7 +296,7 @@ def failing(error: Exception) -> Callable[[Context, DatasetOffer], Refusal | Non
 def test_a_contract_that_raises_refuses_its_record_alone(
     ledger: Ledger, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    broken = replace(CONTRACTS["dataset.change"], judge=failing(error))
+    broken = replace(CONTRACTS["dataset.change"], execute=failing(error))
     monkeypatch.setitem(CONTRACTS, "dataset.change", broken)
     change = ledger.sign("transport", "dataset.change", offer("trips"), document=description())
     block = ledger.execute(published(ledger), change, published(ledger, "stops"))
@@ -313,7 +313,7 @@ def test_a_contract_that_raises_refuses_its_record_alone(
 def test_what_is_no_mistake_of_a_contract_ends_the_execution(
     ledger: Ledger, monkeypatch: pytest.MonkeyPatch, error: Exception
 ) -> None:
-    broken = replace(CONTRACTS["dataset.publish"], judge=failing(error))
+    broken = replace(CONTRACTS["dataset.publish"], execute=failing(error))
     monkeypatch.setitem(CONTRACTS, "dataset.publish", broken)
     with pytest.raises(type(error)):
         ledger.execute(published(ledger))
@@ -323,11 +323,11 @@ def test_a_contract_that_reads_too_much_is_stopped(
     ledger: Ledger, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def reads(context: Context, body: DatasetOffer) -> Refusal | None:
-        for number in range(STATE_READS_MAX + 1):
+        for number in range(STATE_OPERATIONS_MAX + 1):
             context.state.get(b"key/" + number.to_bytes(2, "big"))
         return None
 
-    greedy = replace(CONTRACTS["dataset.publish"], judge=reads)
+    greedy = replace(CONTRACTS["dataset.publish"], execute=reads)
     monkeypatch.setitem(CONTRACTS, "dataset.publish", greedy)
     assert ledger.codes(published(ledger)) == ["internal-error"]
 
@@ -354,13 +354,13 @@ def test_a_record_is_judged_alone_as_the_next_block_would(stage: Stage) -> None:
         nonce_used=lambda key, nonce: (key, nonce) in stage.nonces,
     )
     record = stage.receipts()
-    assert execution.judge(judged(record)) is None
+    assert execution.execute_record(judged(record)) is None
     assert set(execution.writes) == {b"grant/" + stage.grant_id}
     [(list_key, number, item)] = execution.list_items
     assert (list_key, number) == (b"list/receipts/" + stage.grant_id, 0)
     assert item == record.record_id + bytes(2)
-    unchecked = candidate(stage.receipts().to_bytes())
-    refusal = execution.judge(unchecked)
+    unchecked = parse_candidate(stage.receipts().to_bytes())
+    refusal = execution.execute_record(unchecked)
     assert refusal is not None
     assert refusal.code == "bad-signature"
 

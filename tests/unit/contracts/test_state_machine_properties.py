@@ -231,7 +231,7 @@ def test_what_is_accepted_depends_on_the_state_before_alone(blocks) -> None:
                 voters=scene.tip.voters,
                 nonce_used=lambda key, nonce, used=nonces: (key, nonce) in used,
             )
-            refusal = execution.judge(judged(each))
+            refusal = execution.execute_record(judged(each))
             if refusal is None:
                 assert isinstance(each, Record)
                 state |= execution.writes

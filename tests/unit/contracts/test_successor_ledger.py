@@ -6,21 +6,27 @@ import msgspec
 import pytest
 from support.factories import START_MS, Consortium, signer
 
-from contracts.consortium import Host, departments_in_force, genesis_state, member, target_voters
+from contracts.consortium import (
+    Host,
+    genesis_state,
+    get_active_departments,
+    get_member,
+    get_target_voters,
+)
 from contracts.state import department_key
 from contracts.successor_ledger import (
-    carried_state,
-    check_end,
-    continuing_genesis,
+    build_successor_genesis,
+    check_predecessor_end,
     is_approved,
-    newest_approved,
+    latest_approved_successor,
+    successor_state_writes,
 )
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature_message
 from ledger.codec import encode
 from ledger.errors import BadSignature, CertificateRefused, LedgerError, Malformed
 from ledger.genesis import LINEAGE_MAX, GenesisFile, Setting, parse_genesis_file
 
-CITY = Consortium(settings=(("lying-voters", 1), ("voters-min", 2)))
+CITY = Consortium(settings=(("byzantine-voters", 1), ("voters-min", 2)))
 OLD = CITY.genesis_file
 STATE = genesis_state(OLD.genesis)
 END = Checkpoint(OLD.ledger_id, 9, 20, b"r" * 32)
@@ -38,7 +44,7 @@ def certified(end: Checkpoint = END, by: Sequence[str] = CITY.departments) -> Ce
 def continued(
     certificate: Certificate | None = None, *suspended: str, state: Mapping[bytes, bytes] = STATE
 ) -> GenesisFile:
-    return continuing_genesis(
+    return build_successor_genesis(
         OLD,
         state,
         certificate or certified(),
@@ -54,7 +60,7 @@ def signed(file: GenesisFile, *departments: str) -> GenesisFile:
 
 def changed(file: GenesisFile, **fields: object) -> GenesisFile:
     genesis = msgspec.structs.replace(file.genesis, **fields)
-    return GenesisFile(genesis, encode(genesis), (), file.before)
+    return GenesisFile(genesis, encode(genesis), (), file.predecessor)
 
 
 def refusal(file: GenesisFile) -> str:
@@ -67,40 +73,40 @@ def test_more_than_half_of_the_departments_continue_a_ledger() -> None:
     file = signed(continued(), *CITY.departments[:3])
     file.check()
     assert parse_genesis_file(file.to_json()) == file
-    check_end(file, END, VOTERS)
+    check_predecessor_end(file, END, VOTERS)
     assert is_approved(file, STATE)
 
 
 def test_nobody_adds_a_ledger_of_its_own_to_one_that_the_departments_approved() -> None:
     approved = signed(continued(), *CITY.departments[:3])
     end = Checkpoint(approved.ledger_id, 11, 30, b"r" * 32)
-    again = continuing_genesis(
+    again = build_successor_genesis(
         approved, STATE, certified(end), voters=CITY.node_ids, created_ms=START_MS + 2
     )
     liar = again.genesis.departments[:1]
     voters = tuple(sorted(node.node_id for node in liar[0].nodes))
     forged = signed(changed(again, departments=liar, voters=voters), liar[0].department)
     forged.check()
-    assert newest_approved(forged, OLD.ledger_id, STATE) == approved
+    assert latest_approved_successor(forged, OLD.ledger_id, STATE) == approved
     right = signed(again, *CITY.departments[:3])
-    assert newest_approved(right, OLD.ledger_id, STATE) == right
-    assert newest_approved(continued(), OLD.ledger_id, STATE) is None
-    assert newest_approved(right, bytes(32), STATE) is None
+    assert latest_approved_successor(right, OLD.ledger_id, STATE) == right
+    assert latest_approved_successor(continued(), OLD.ledger_id, STATE) is None
+    assert latest_approved_successor(right, bytes(32), STATE) is None
 
 
 def test_the_state_goes_on_with_other_voters_and_without_those_who_are_gone() -> None:
     gone = CITY.departments[0]
-    state = STATE | carried_state(continued(None, gone), STATE)
-    assert target_voters(state) == tuple(sorted(CITY.node_ids[2:]))
-    assert departments_in_force(state) == CITY.departments[1:]
-    lost = member(state, gone)
+    state = STATE | successor_state_writes(continued(None, gone), STATE)
+    assert get_target_voters(state) == tuple(sorted(CITY.node_ids[2:]))
+    assert get_active_departments(state) == CITY.departments[1:]
+    lost = get_member(state, gone)
     assert lost is not None
     assert lost.status == "suspended"
 
 
 def test_the_key_of_a_departments_host_does_not_sign_for_it() -> None:
     guest, host = CITY.departments[:2]
-    known = member(STATE, guest)
+    known = get_member(STATE, guest)
     assert known is not None
     hosted = msgspec.structs.replace(known, host=Host(host, signer("the host").public_key))
     state = STATE | {department_key(guest): encode(hosted)}
@@ -123,7 +129,7 @@ def test_half_of_the_departments_are_too_few_so_two_halves_cannot_both_go_on() -
     old = four.genesis_file
     end = Checkpoint(old.ledger_id, 9, 20, b"r" * 32)
     for half in (four.departments[:2], four.departments[2:]):
-        file = continuing_genesis(
+        file = build_successor_genesis(
             old,
             genesis_state(old.genesis),
             certified(end, half),
@@ -137,25 +143,25 @@ def test_half_of_the_departments_are_too_few_so_two_halves_cannot_both_go_on() -
 
 def test_a_signature_counts_once() -> None:
     file = signed(continued(), *CITY.departments[:2])
-    twice = GenesisFile(file.genesis, file.genesis_bytes, file.signatures * 2, file.before)
+    twice = GenesisFile(file.genesis, file.genesis_bytes, file.signatures * 2, file.predecessor)
     assert "1 more needed" in refusal(twice)
 
 
 def test_what_genesis_fixed_stays() -> None:
-    assert continued().genesis.settings == (Setting("lying-voters", 1),)
+    assert continued().genesis.settings == (Setting("byzantine-voters", 1),)
     with pytest.raises(Malformed, match="its settings are not those"):
-        carried_state(changed(continued(), settings=()), STATE)
+        successor_state_writes(changed(continued(), settings=()), STATE)
 
 
 def test_the_certificate_threshold_stays() -> None:
-    for settings in ((), (Setting("lying-voters", 0),)):
+    for settings in ((), (Setting("byzantine-voters", 0),)):
         file = signed(changed(continued(), settings=settings), *CITY.departments)
-        assert "lying-voters = 0, the ledger before has 1" in refusal(file)
+        assert "byzantine-voters = 0, its predecessor has 1" in refusal(file)
 
 
 def test_the_certificate_is_of_the_ledger_that_the_file_contains() -> None:
     other = Checkpoint(bytes(32), 9, 20, b"r" * 32)
-    assert "not of the ledger that it continues" in refusal(continued(certified(other)))
+    assert "does not belong to its predecessor" in refusal(continued(certified(other)))
     file = continued()
     assert "lacks the genesis" in refusal(GenesisFile(file.genesis, file.genesis_bytes, ()))
 
@@ -171,7 +177,7 @@ def test_the_certificate_is_of_the_block_where_the_ledger_ended(
     end: Checkpoint, signers: tuple[str, ...], why: str
 ) -> None:
     with pytest.raises((Malformed, CertificateRefused), match=why):
-        check_end(continued(certified(end, signers)), END, VOTERS)
+        check_predecessor_end(continued(certified(end, signers)), END, VOTERS)
 
 
 def test_nothing_else_changes_on_the_way() -> None:
@@ -182,17 +188,17 @@ def test_nothing_else_changes_on_the_way() -> None:
         {"settings": (*file.genesis.settings, Setting("voters-min", 1))},
     ):
         with pytest.raises(Malformed, match=f"its {next(iter(fields))} are not those"):
-            carried_state(changed(file, **fields), STATE)
+            successor_state_writes(changed(file, **fields), STATE)
     everybody = continued(None, *CITY.departments)
     with pytest.raises(Malformed, match="cannot be suspended: last-department"):
-        carried_state(everybody, STATE)
+        successor_state_writes(everybody, STATE)
 
 
 def test_a_lineage_is_limited_however_deep_a_file_nests() -> None:
     last = OLD
     for _ in range(LINEAGE_MAX - 1):
         end = Checkpoint(last.ledger_id, 9, 20, b"r" * 32)
-        last = continuing_genesis(
+        last = build_successor_genesis(
             last, STATE, certified(end), voters=CITY.node_ids, created_ms=START_MS
         )
         last = signed(last, *CITY.departments[:3])
@@ -200,7 +206,9 @@ def test_a_lineage_is_limited_however_deep_a_file_nests() -> None:
     assert parse_genesis_file(last.to_json()) == last
     end = Checkpoint(last.ledger_id, 9, 20, b"r" * 32)
     with pytest.raises(Malformed, match="length <= 62"):
-        continuing_genesis(last, STATE, certified(end), voters=CITY.node_ids, created_ms=START_MS)
+        build_successor_genesis(
+            last, STATE, certified(end), voters=CITY.node_ids, created_ms=START_MS
+        )
 
     text = b'{"concordat":"genesis/1","fingerprint":"","genesis":"","signatures":[],"continues":'
     for depth in (LINEAGE_MAX, 500, 900, 990, 5_000, 40_000):
@@ -210,12 +218,12 @@ def test_a_lineage_is_limited_however_deep_a_file_nests() -> None:
 
 def test_a_department_without_a_key_counts_wherever_signatures_are_counted() -> None:
     city = Consortium(departments=(*CITY.departments, "water"), voter_count=5)
-    keyless = member(genesis_state(city.genesis_file.genesis), "water")
+    keyless = get_member(genesis_state(city.genesis_file.genesis), "water")
     assert keyless is not None
     keyless = msgspec.structs.replace(keyless, record_keys=(), recovery_key=None)
     state = genesis_state(city.genesis_file.genesis) | {department_key("water"): encode(keyless)}
     end = Checkpoint(city.ledger_id, 9, 20, b"r" * 32)
-    file = continuing_genesis(
+    file = build_successor_genesis(
         city.genesis_file, state, certified(end), voters=city.node_ids[:3], created_ms=START_MS
     )
     file = parse_genesis_file(file.to_json())

@@ -3,16 +3,16 @@
 import msgspec
 import pytest
 
-from contracts.state import in_force_key
+from contracts.state import adopted_document_key
 from contracts.vocabularies import (
     DEFAULT_TERMS,
     Term,
     Terms,
     Vocabulary,
+    check_terms,
+    get_current_terms,
     parse_vocabulary,
-    terms_in_force,
-    terms_of,
-    unknown_terms,
+    term_names,
 )
 from ledger.codec import encode
 from ledger.errors import Malformed
@@ -29,28 +29,28 @@ CITY = Vocabulary(
 
 
 def test_the_terms_of_the_data_privacy_vocabulary_are_in_force_by_default() -> None:
-    assert terms_in_force({}) == DEFAULT_TERMS
+    assert get_current_terms({}) == DEFAULT_TERMS
     for names in (DEFAULT_TERMS.purposes, DEFAULT_TERMS.legal_bases):
         assert list(names) == sorted(set(names))
-    assert unknown_terms({}, purpose=PURPOSE, legal_basis=LEGAL_BASIS) is None
+    assert check_terms({}, purpose=PURPOSE, legal_basis=LEGAL_BASIS) is None
     known = Vocabulary(
         "DPV",
         tuple(Term(name, None, "") for name in DEFAULT_TERMS.purposes),
         tuple(Term(name, None, "") for name in DEFAULT_TERMS.legal_bases),
     )
-    assert terms_of(parse_vocabulary(encode(known))) == DEFAULT_TERMS
+    assert term_names(parse_vocabulary(encode(known))) == DEFAULT_TERMS
 
 
 def test_an_adopted_vocabulary_replaces_the_terms_and_grants_keep_theirs(stage: Stage) -> None:
     old = stage.granted(purpose="dpv:PublicBenefit")
-    view = stage.state | {in_force_key("vocabulary"): encode(terms_of(CITY))}
-    assert terms_in_force(view) == Terms(
+    view = stage.state | {adopted_document_key("vocabulary"): encode(term_names(CITY))}
+    assert get_current_terms(view) == Terms(
         ("city:SocialHousing", "dpv:ServiceProvision"), ("dpv:LegalObligation",)
     )
-    refusal = unknown_terms(view, purpose="dpv:PublicBenefit", legal_basis=LEGAL_BASIS)
+    refusal = check_terms(view, purpose="dpv:PublicBenefit", legal_basis=LEGAL_BASIS)
     assert refusal is not None
     assert refusal.code == "unknown-purpose"
-    assert unknown_terms(view, purpose="city:SocialHousing", legal_basis=LEGAL_BASIS) is None
+    assert check_terms(view, purpose="city:SocialHousing", legal_basis=LEGAL_BASIS) is None
     assert stage.grant(old).request.purpose == "dpv:PublicBenefit"
 
 

@@ -8,7 +8,7 @@ from support.factories import Consortium
 from ledger.checkpoints import (
     Checkpoint,
     Cosignature,
-    contradict,
+    are_conflicting,
     cosigner_name,
     from_note,
     parse_checkpoint,
@@ -45,17 +45,17 @@ def spelled(**changes: object) -> bytes:
         (spelled().replace(b"=\n", b"!\n"), "a line is unreadable"),
         (spelled().replace(b"=\n", b"\n"), "a line is unreadable"),
         (spelled().replace(b"concordat/", b"concordat/x"), "a line is unreadable"),
-        (spelled().replace(b"concordat/", b""), "it is not the one accepted spelling"),
-        (spelled().replace(b"height 7", b"height 07"), "it is not the one accepted spelling"),
-        (spelled().replace(b"\n20\n", b"\n 20\n"), "it is not the one accepted spelling"),
-        (spelled(ledger_id=bytes(31)), "it is not the one accepted spelling"),
-        (spelled(ledger_id=bytes(33)), "it is not the one accepted spelling"),
-        (spelled(root=bytes(31)), "it is not the one accepted spelling"),
-        (spelled(root=bytes(33)), "it is not the one accepted spelling"),
-        (spelled(height=0), "it is not the one accepted spelling"),
-        (spelled(height=2**63), "it is not the one accepted spelling"),
-        (spelled(tree_size=0), "it is not the one accepted spelling"),
-        (spelled(tree_size=2**63), "it is not the one accepted spelling"),
+        (spelled().replace(b"concordat/", b""), "it is not canonically encoded"),
+        (spelled().replace(b"height 7", b"height 07"), "it is not canonically encoded"),
+        (spelled().replace(b"\n20\n", b"\n 20\n"), "it is not canonically encoded"),
+        (spelled(ledger_id=bytes(31)), "it is not canonically encoded"),
+        (spelled(ledger_id=bytes(33)), "it is not canonically encoded"),
+        (spelled(root=bytes(31)), "it is not canonically encoded"),
+        (spelled(root=bytes(33)), "it is not canonically encoded"),
+        (spelled(height=0), "it is not canonically encoded"),
+        (spelled(height=2**63), "it is not canonically encoded"),
+        (spelled(tree_size=0), "it is not canonically encoded"),
+        (spelled(tree_size=2**63), "it is not canonically encoded"),
     ],
 )
 def test_what_is_wrong_with_a_checkpoints_text_is_said(text: bytes, why: str) -> None:
@@ -110,7 +110,7 @@ def test_a_root_in_the_spelling_of_other_base64_is_refused() -> None:
     root = base64.b64encode(CHECKPOINT.root)
     loose = CHECKPOINT.body().replace(root, root[:-2] + b"9=")
     assert loose != CHECKPOINT.body()
-    with pytest.raises(Malformed, match="the one accepted spelling"):
+    with pytest.raises(Malformed, match="not canonically encoded"):
         parse_checkpoint(loose)
 
 
@@ -121,5 +121,5 @@ def test_only_a_later_larger_or_an_earlier_smaller_tree_can_be_of_one_ledger(
 ) -> None:
     other = Checkpoint(CITY.ledger_id, height, tree_size, CHECKPOINT.root)
     possible = (height, tree_size) in ((6, 19), (7, 20), (8, 21))
-    assert contradict(CHECKPOINT, other) is not possible
-    assert contradict(other, CHECKPOINT) is not possible
+    assert are_conflicting(CHECKPOINT, other) is not possible
+    assert are_conflicting(other, CHECKPOINT) is not possible

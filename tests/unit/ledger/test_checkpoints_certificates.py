@@ -15,10 +15,10 @@ from ledger.checkpoints import (
     Certificate,
     Checkpoint,
     Cosignature,
+    are_conflicting,
     certificate_from_note,
     check_certificate,
     check_cosignature,
-    contradict,
     cosignature_message,
     cosigner_name,
     parse_certificate,
@@ -91,16 +91,16 @@ def test_a_majority_of_the_voters_makes_a_certificate() -> None:
             certificate(*VOTERS[:count]),
             ledger_id=CITY.ledger_id,
             voter_sets=[VOTERS],
-            lying_voters=0,
+            byzantine_voters=0,
         )
 
 
 def refused(
-    made: Certificate, voter_sets, ledger_id: bytes = CITY.ledger_id, lying_voters: int = 0
+    made: Certificate, voter_sets, ledger_id: bytes = CITY.ledger_id, byzantine_voters: int = 0
 ) -> str:
     with pytest.raises(CertificateRefused) as caught:
         check_certificate(
-            made, ledger_id=ledger_id, voter_sets=voter_sets, lying_voters=lying_voters
+            made, ledger_id=ledger_id, voter_sets=voter_sets, byzantine_voters=byzantine_voters
         )
     return caught.value.why
 
@@ -119,7 +119,7 @@ def test_every_false_certificate_is_refused() -> None:
     mixed = Certificate(*encode_fields(good, signers=good.signers[::-1]))
     assert "sorted and unique" in refused(mixed, [VOTERS])
     moved = Certificate(*encode_fields(good, height=8))
-    assert "does not fit" in refused(moved, [VOTERS])
+    assert "is invalid" in refused(moved, [VOTERS])
 
 
 def test_a_learners_signature_beside_a_majority_is_refused() -> None:
@@ -131,26 +131,26 @@ def test_a_signature_on_another_ledgers_checkpoint_is_refused() -> None:
     lent = Certificate.of(
         CHECKPOINT, [*map(cosign, VOTERS[:2]), cosign(VOTERS[2], checkpoint=elsewhere)]
     )
-    assert "does not fit" in refused(lent, [VOTERS])
+    assert "is invalid" in refused(lent, [VOTERS])
 
 
 def test_a_signature_made_for_another_purpose_is_refused() -> None:
     raw = BY_NODE[VOTERS[2]].sign(record_statement(CITY.ledger_id, CHECKPOINT.body()))
     made = Certificate.of(CHECKPOINT, [*map(cosign, VOTERS[:2]), Cosignature(VOTERS[2], 99, raw)])
-    assert "does not fit" in refused(made, [VOTERS])
+    assert "is invalid" in refused(made, [VOTERS])
 
 
 def test_a_signature_in_another_nodes_name_is_refused() -> None:
     own = cosign(VOTERS[0])
     lent = Cosignature(VOTERS[1], own.timestamp_s, own.signature)
     made = Certificate.of(CHECKPOINT, [own, lent, cosign(VOTERS[2])])
-    assert "does not fit" in refused(made, [VOTERS])
+    assert "is invalid" in refused(made, [VOTERS])
 
 
 def test_a_certificate_in_a_second_spelling_is_malformed() -> None:
     data = certificate(*VOTERS[:3]).to_bytes()
     height = data.index(b"\x07", 34)
-    with pytest.raises(Malformed, match="spelling"):
+    with pytest.raises(Malformed, match="not canonically encoded"):
         parse_certificate(data[:height] + b"\xcc\x07" + data[height + 1 :])
 
 
@@ -186,9 +186,9 @@ def test_a_signature_for_another_purpose_is_no_cosignature() -> None:
 def test_while_joint_both_sets_need_a_majority() -> None:
     made = certificate(*VOTERS[:3])
     both = [VOTERS[:3], VOTERS[1:4]]
-    check_certificate(made, ledger_id=CITY.ledger_id, voter_sets=both, lying_voters=0)
+    check_certificate(made, ledger_id=CITY.ledger_id, voter_sets=both, byzantine_voters=0)
     assert refused(made, [VOTERS[:3], VOTERS[2:5]]) == "1 of 3 voters signed, 2 have to"
-    assert refused(made, both, lying_voters=1) == "2 of 3 voters signed, 3 have to"
+    assert refused(made, both, byzantine_voters=1) == "2 of 3 voters signed, 3 have to"
 
 
 @pytest.mark.parametrize("place", range(0, 420, 3))
@@ -200,7 +200,7 @@ def test_a_flipped_byte_of_a_certificate_is_refused(place: int) -> None:
             parse_certificate(bytes(data)),
             ledger_id=CITY.ledger_id,
             voter_sets=[VOTERS],
-            lying_voters=0,
+            byzantine_voters=0,
         )
 
 
@@ -232,11 +232,11 @@ def test_checkpoints_contradict_only_if_no_ledger_can_have_both(
     path = list(consistency_proof(read, old_size=old, new_size=new))
     if old & (old - 1) == 0:
         path.insert(0, root_of(true[:old]))
-    assert contradict(small, large, path) is forked
-    assert contradict(large, small, path) is forked
-    assert not contradict(small, large)
-    assert not contradict(small, large, [*path, bytes(32)])
-    assert not contradict(small, large, [bytes(32) for _ in path])
+    assert are_conflicting(small, large, path) is forked
+    assert are_conflicting(large, small, path) is forked
+    assert not are_conflicting(small, large)
+    assert not are_conflicting(small, large, [*path, bytes(32)])
+    assert not are_conflicting(small, large, [bytes(32) for _ in path])
 
 
 def test_equal_heights_or_sizes_with_other_content_contradict() -> None:
@@ -244,39 +244,39 @@ def test_equal_heights_or_sizes_with_other_content_contradict() -> None:
     other_height = Checkpoint(CITY.ledger_id, 8, 20, CHECKPOINT.root)
     smaller_later = Checkpoint(CITY.ledger_id, 8, 19, CHECKPOINT.root)
     elsewhere = Checkpoint(bytes(32), 7, 20, bytes(32))
-    assert contradict(CHECKPOINT, other_root)
-    assert contradict(CHECKPOINT, other_height)
-    assert contradict(CHECKPOINT, smaller_later)
-    assert not contradict(CHECKPOINT, CHECKPOINT)
-    assert not contradict(CHECKPOINT, elsewhere)
+    assert are_conflicting(CHECKPOINT, other_root)
+    assert are_conflicting(CHECKPOINT, other_height)
+    assert are_conflicting(CHECKPOINT, smaller_later)
+    assert not are_conflicting(CHECKPOINT, CHECKPOINT)
+    assert not are_conflicting(CHECKPOINT, elsewhere)
 
 
 def test_half_of_an_even_number_of_voters_is_no_majority() -> None:
     four = VOTERS[:4]
     three = certificate(*four[:3])
-    check_certificate(three, ledger_id=CITY.ledger_id, voter_sets=[four], lying_voters=0)
+    check_certificate(three, ledger_id=CITY.ledger_id, voter_sets=[four], byzantine_voters=0)
     assert refused(certificate(*four[:2]), [four]) == "2 of 4 voters signed, 3 have to"
 
 
 @pytest.mark.parametrize(
-    ("voters", "lying_voters", "needed"),
+    ("voters", "byzantine_voters", "needed"),
     [(1, 0, 1), (3, 0, 2), (3, 1, 3), (4, 0, 3), (4, 1, 3), (5, 1, 4), (7, 1, 5), (7, 2, 5)],
 )
 def test_the_signatures_that_a_set_of_voters_needs(
-    voters: int, lying_voters: int, needed: int
+    voters: int, byzantine_voters: int, needed: int
 ) -> None:
-    assert signatures_needed(voters, lying_voters=lying_voters) == needed
+    assert signatures_needed(voters, byzantine_voters=byzantine_voters) == needed
 
 
 @pytest.mark.parametrize("voters", range(1, 10))
 def test_two_certificates_share_an_honest_voter_and_one_signature_less_would_not_do(
     voters: int,
 ) -> None:
-    for lying_voters in range(voters):
-        needed = signatures_needed(voters, lying_voters=lying_voters)
+    for byzantine_voters in range(voters):
+        needed = signatures_needed(voters, byzantine_voters=byzantine_voters)
         assert needed <= voters
-        assert least_shared(voters, needed) > lying_voters
-        assert least_shared(voters, needed - 1) <= lying_voters
+        assert least_shared(voters, needed) > byzantine_voters
+        assert least_shared(voters, needed - 1) <= byzantine_voters
 
 
 def least_shared(voters: int, signers: int) -> int:
@@ -285,19 +285,19 @@ def least_shared(voters: int, signers: int) -> int:
     return min((one & other).bit_count() for one in groups for other in groups)
 
 
-@pytest.mark.parametrize("lying_voters", [0, 1, 2])
+@pytest.mark.parametrize("byzantine_voters", [0, 1, 2])
 def test_two_certificates_for_one_height_share_an_honest_voter_whatever_voters_change(
-    lying_voters: int,
+    byzantine_voters: int,
 ) -> None:
     """Every set of four nodes and every two, as the voters before a block and after it."""
     groups = [group for size in range(1, 5) for group in combinations(VOTERS[:4], size)]
-    sets = [group for group in groups if len(group) > lying_voters]
+    sets = [group for group in groups if len(group) > byzantine_voters]
     enough = {
         voters: {
             frozenset(signers)
             for signers in groups
             if len({*signers} & {*voters})
-            >= signatures_needed(len(voters), lying_voters=lying_voters)
+            >= signatures_needed(len(voters), byzantine_voters=byzantine_voters)
         }
         for voters in sets
     }
@@ -310,4 +310,4 @@ def test_two_certificates_for_one_height_share_an_honest_voter_whatever_voters_c
         }
         for voters in before.sets():
             shared = min(len(a & b & {*voters}) for a in certifying for b in certifying)
-            assert shared > lying_voters
+            assert shared > byzantine_voters

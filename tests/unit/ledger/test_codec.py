@@ -16,8 +16,8 @@ from ledger.codec import (
     _is_later_than_14,
     _is_plain,
     encode,
-    rules_of,
-    text_fault,
+    required_rules_version,
+    text_error,
 )
 from ledger.errors import LaterVersion, Malformed
 
@@ -65,7 +65,7 @@ def test_a_value_reads_back_and_an_independent_decoder_agrees() -> None:
 )
 def test_a_second_spelling_of_the_same_value_is_malformed(spelling: bytes) -> None:
     assert msgpack.unpackb(spelling) == msgpack.unpackb(encode(outer()))
-    with pytest.raises(Malformed, match="one accepted spelling"):
+    with pytest.raises(Malformed, match="not canonically encoded"):
         OUTER.decode(spelling)
 
 
@@ -120,7 +120,7 @@ def test_any_bytes_decode_to_their_own_spelling_or_are_malformed(data: bytes) ->
     ],
 )
 def test_text_is_nfc_over_unicode_14_without_controls(text: str, fault: str | None) -> None:
-    found = text_fault(text)
+    found = text_error(text)
     assert (found is None) if fault is None else fault in (found or "")
 
 
@@ -133,7 +133,7 @@ def test_every_range_that_unicode_added_since_is_later_than_14_and_its_neighbour
 
 
 def test_every_python_accepts_the_same_code_points() -> None:
-    accepted = [each for each in range(0x110000) if text_fault(chr(each)) is None]
+    accepted = [each for each in range(0x110000) if text_error(chr(each)) is None]
     digest = sha256(",".join(map(str, accepted)).encode()).hexdigest()
     assert (len(accepted), digest[:16]) == (281_047, "6475a0d686a41d7d")
 
@@ -157,7 +157,7 @@ def test_limits_in_the_format_are_checked() -> None:
 
 
 def test_a_decoder_that_remembers_gives_the_same_as_one_that_does_not() -> None:
-    decoder: Decoder[Inner] = Decoder(Inner, what="inner", bytes_max=100, remembered=4)
+    decoder: Decoder[Inner] = Decoder(Inner, what="inner", bytes_max=100, cache_size=4)
     for _ in range(2):
         for number in range(10):
             value = Inner(f"name {number}")
@@ -240,7 +240,7 @@ def test_text_is_found_in_formats_that_may_stand_in_each_others_place() -> None:
 def test_a_format_is_named_in_what_is_wrong_with_it() -> None:
     for data, why in (
         (bytes(1_001), "1001 bytes, at most 1000 allowed"),
-        (b"\x95\xcc\x05\xc4\x01\x00\x91\x91\xa2\xc3\xa9\xc0\x01", "not the one accepted spelling"),
+        (b"\x95\xcc\x05\xc4\x01\x00\x91\x91\xa2\xc3\xa9\xc0\x01", "not canonically encoded"),
         (encode(outer(note="\x07")), "it contains a control character"),
         (b"", "Input data was truncated"),
     ):
@@ -307,7 +307,7 @@ def test_later_fields_are_left_out_from_the_end_while_they_have_their_defaults()
         assert grown.decode(encode(value)) == value
     assert msgpack.unpackb(encode(tuple(shown))) == list(shown.values())
     for array in (["a", None], ["a", None, 1], ["a", "b", 1]):
-        with pytest.raises(Malformed, match="not the one accepted spelling"):
+        with pytest.raises(Malformed, match="not canonically encoded"):
             grown.decode(msgpack.packb(array))
 
 
@@ -326,10 +326,15 @@ def test_a_value_says_which_rules_it_needs() -> None:
     def holding(inner: Grown) -> GrownHolder:
         return GrownHolder(inner, (Grown("b"),), (1, Grown("c")), None)
 
-    assert rules_of(outer()) == rules_of(holding(Grown("a"))) == rules_of(Either(Old("a"))) == 1
-    assert rules_of(holding(Grown("a", "b"))) == 2
-    assert rules_of((Grown("a"), Grown("a", count=2))) == 4
-    assert rules_of(Either(Brought("a"))) == 3
+    assert (
+        required_rules_version(outer())
+        == required_rules_version(holding(Grown("a")))
+        == required_rules_version(Either(Old("a")))
+        == 1
+    )
+    assert required_rules_version(holding(Grown("a", "b"))) == 2
+    assert required_rules_version((Grown("a"), Grown("a", count=2))) == 4
+    assert required_rules_version(Either(Brought("a"))) == 3
 
 
 def test_fields_that_were_there_at_first_are_never_left_out() -> None:
@@ -339,7 +344,7 @@ def test_fields_that_were_there_at_first_are_never_left_out() -> None:
 
     early: Decoder[Early] = Decoder(Early, what="early", bytes_max=100)
     assert msgpack.unpackb(encode(Early("a"))) == ["a", None]
-    with pytest.raises(Malformed, match="not the one accepted spelling"):
+    with pytest.raises(Malformed, match="not canonically encoded"):
         early.decode(msgpack.packb(["a"]))
 
 

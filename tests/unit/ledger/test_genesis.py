@@ -80,7 +80,7 @@ def test_founders_signatures_count_once_by_their_own_key_and_must_fit() -> None:
             f"{first.department} {why}",
         ),
         ((*FILE.signatures, FounderSignature("nobody", *by_stranger)), f"nobody {why}"),
-        ((forged, *FILE.signatures[1:]), f"the signature of {first.department} does not fit"),
+        ((forged, *FILE.signatures[1:]), f"the signature of {first.department} is invalid"),
     ):
         with pytest.raises(BadSignature) as caught:
             GenesisFile(FILE.genesis, FILE.genesis_bytes, signatures).check()
@@ -160,7 +160,7 @@ SIGNED = {"department": "a", "key": "00", "signature": "*AA="}
 @pytest.mark.parametrize(
     ("data", "why"),
     [
-        (spoiled(fingerprint="0"), "genesis file: its fingerprint is not that of its genesis"),
+        (spoiled(fingerprint="0"), "genesis file: its fingerprint does not match its genesis"),
         (
             spoiled(genesis="*" + b64encode(FILE.genesis_bytes).decode()),
             f"genesis file: {NO_BASE64}",
@@ -168,7 +168,7 @@ SIGNED = {"department": "a", "key": "00", "signature": "*AA="}
         (spoiled(signatures=[SIGNED]), f"genesis file: {NO_BASE64}"),
         (
             spoiled(MADE, fingerprint="0"),
-            "enrolment file: its fingerprint is not that of its content",
+            "enrolment file: its fingerprint does not match its content",
         ),
         (spoiled(MADE, enrolment="é"), f"enrolment file: {NO_BASE64}"),
         (spoiled(MADE, signatures=["AAA"]), f"enrolment file: {NO_BASE64}"),

@@ -73,8 +73,8 @@ def test_what_is_wrong_with_a_note_is_said(data: bytes, why: str) -> None:
         (f"{DASH} name AAA*AAA=", "a signature line is not base64"),
         (f"{DASH} name AAA\u00e9AAA=", "a signature line is not base64"),
         (f"{DASH} name AAAAAAA", "a signature line is not base64"),
-        (f"{DASH} name AAAAAA==", "a signature line is too short or spelled in a second way"),
-        (f"{DASH} name AAAAAAB=", "a signature line is too short or spelled in a second way"),
+        (f"{DASH} name AAAAAA==", "a signature line is too short or not canonically encoded"),
+        (f"{DASH} name AAAAAAB=", "a signature line is too short or not canonically encoded"),
         (f"{DASH} name AAAA AAA=", "a signature line is not base64"),
     ],
 )

@@ -1,10 +1,16 @@
 """`ledger.quotas`: what is used stays, and nobody takes all of what several share."""
 
-from ledger.quotas import FairEvictionIndex, FairQuota, Recent, first_to_go, shared
+from ledger.quotas import (
+    FairEvictionIndex,
+    FairQuota,
+    GenerationalCache,
+    select_eviction,
+    select_fairly,
+)
 
 
 def test_what_is_used_again_and_again_stays_and_the_rest_is_forgotten() -> None:
-    recent: Recent[int, str] = Recent(8)
+    recent: GenerationalCache[int, str] = GenerationalCache(8)
     for number in range(100):
         recent.put(number, str(number))
         assert recent.get(0) == "0"
@@ -15,7 +21,7 @@ def test_what_is_used_again_and_again_stays_and_the_rest_is_forgotten() -> None:
 
 
 def test_a_limit_holds_whatever_is_put_and_read() -> None:
-    recent: Recent[int, str] = Recent(7)
+    recent: GenerationalCache[int, str] = GenerationalCache(7)
     for number in range(50):
         recent.put(number % 9, str(number))
         recent.get((number * 3) % 9)
@@ -24,7 +30,7 @@ def test_a_limit_holds_whatever_is_put_and_read() -> None:
 
 
 def test_the_newest_value_counts_also_after_its_generation_was_left() -> None:
-    recent: Recent[str, int] = Recent(4)
+    recent: GenerationalCache[str, int] = GenerationalCache(4)
     recent.put("a", 1)
     recent.put("b", 1)
     recent.put("c", 1)
@@ -35,14 +41,14 @@ def test_the_newest_value_counts_also_after_its_generation_was_left() -> None:
 
 def test_one_gets_half_two_a_third_each_and_a_newcomer_finds_room() -> None:
     shares: FairQuota[str] = FairQuota(90)
-    assert sum(shares.take("a") for _ in range(90)) == 45
-    assert sum(shares.take("b") for _ in range(90)) == 23
-    assert shares.has_room("c") and shares.take("c", 22) and not shares.take("d")
+    assert sum(shares.acquire("a") for _ in range(90)) == 45
+    assert sum(shares.acquire("b") for _ in range(90)) == 23
+    assert shares.has_capacity("c") and shares.acquire("c", 22) and not shares.acquire("d")
     assert shares.used == 90
-    shares.give_back("a", 45)
-    assert shares.take("d") and shares.used == 46
+    shares.release("a", 45)
+    assert shares.acquire("d") and shares.used == 46
     shares.clear()
-    assert shares.used == 0 and shares.take("a", 90), "one thing may be larger than a share"
+    assert shares.used == 0 and shares.acquire("a", 90), "one thing may be larger than a share"
 
 
 def test_what_is_kept_makes_room_for_newer_things_of_its_owner() -> None:
@@ -58,12 +64,12 @@ def test_what_is_kept_makes_room_for_newer_things_of_its_owner() -> None:
 
 
 def test_the_oldest_of_whoever_has_most_makes_room() -> None:
-    assert first_to_go({1: "honest", 2: "greedy", 3: "greedy"}) == 2
-    assert first_to_go({1: "honest"}) == 1
+    assert select_eviction({1: "honest", 2: "greedy", 3: "greedy"}) == 2
+    assert select_eviction({1: "honest"}) == 1
 
 
 def test_a_short_list_has_the_first_things_of_each_owner() -> None:
     things = ["x1", "x2", "x3", "a1", "x4", "b1", "a2"]
-    chosen = shared(things, 4, owner_of=lambda each: each[0])
+    chosen = select_fairly(things, 4, owner_of=lambda each: each[0])
     assert chosen == ["x1", "x2", "a1", "b1"]
-    assert shared(things, 9, owner_of=lambda each: each[0]) == things
+    assert select_fairly(things, 9, owner_of=lambda each: each[0]) == things

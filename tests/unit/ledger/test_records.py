@@ -12,7 +12,7 @@ from ledger.attachments import (
     ITEMS_MAX,
     attach_document,
     attach_items,
-    attached_fault,
+    attachment_error,
     items_root,
     parse_items,
 )
@@ -89,7 +89,7 @@ def test_a_record_with_a_byte_changed_is_malformed_or_another_record(place: int,
     assert parsed.to_bytes() == bytes(data)
     signed = verify(parsed.header.key, parsed.statement(), parsed.signature)
     if signed and parsed.header.attached is not None and parsed.attached is not None:
-        assert attached_fault(parsed.header.attached, parsed.attached) is not None
+        assert attachment_error(parsed.header.attached, parsed.attached) is not None
 
 
 @pytest.mark.parametrize(
@@ -108,25 +108,23 @@ def test_a_header_over_its_limit_is_malformed() -> None:
 
 def test_attached_bytes_must_be_what_the_header_says() -> None:
     attached, data = attach_items([b"one", b"two"])
-    assert attached_fault(attached, data) is None
-    assert "bytes came" in (attached_fault(attached, data + b"!") or "") or "came" in (
-        attached_fault(attached, data + b"!") or ""
-    )
+    assert attachment_error(attached, data) is None
+    assert "but 12 are attached" in (attachment_error(attached, data + b"!") or "")
     other = encode((b"one", b"twu"))
-    assert attached_fault(attached, other) == "the items' root differs"
+    assert attachment_error(attached, other) == "the items' root differs"
     three, _ = attach_items([b"a", b"b", b"c"])
     shifted = attached.__class__("items", attached.digest, 3, len(data))
-    assert "3 items" in (attached_fault(shifted, data) or "")
-    assert "attachment" in (attached_fault(attached, bytes(len(data))) or "")
+    assert "3 items" in (attachment_error(shifted, data) or "")
+    assert "attachment" in (attachment_error(attached, bytes(len(data))) or "")
     assert three.count == 3
 
 
 def test_a_document_is_addressed_by_its_digest_and_bounded() -> None:
     attached, data = attach_document(b"words")
-    assert attached_fault(attached, data) is None
-    assert attached_fault(attached, b"sword") == "the document's digest differs"
+    assert attachment_error(attached, data) is None
+    assert attachment_error(attached, b"sword") == "the document's digest differs"
     doubled = attached.__class__("document", attached.digest, 2, 5)
-    assert "counts as 1" in (attached_fault(doubled, b"words") or "")
+    assert "counts as 1" in (attachment_error(doubled, b"words") or "")
     with pytest.raises(Malformed, match="at most"):
         attach_document(bytes(DOCUMENT_BYTES_MAX + 1))
 

@@ -143,7 +143,7 @@ def test_the_self_test_passes_here_and_fails_with_a_laxer_library(
 ) -> None:
     self_test()
     monkeypatch.setattr(nacl.bindings, "crypto_sign_open", lambda signed, key: signed[64:])
-    with pytest.raises(SignatureRuleViolated, match="misjudges"):
+    with pytest.raises(SignatureRuleViolated, match="fails the test vector"):
         signatures.self_test()
     monkeypatch.setattr(signatures, "_is_valid_point", lambda key: True)
     with pytest.raises(SignatureRuleViolated, match="mixed order"):

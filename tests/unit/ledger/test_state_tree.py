@@ -128,7 +128,7 @@ def test_a_key_cannot_be_shown_absent_by_its_own_leaf_or_by_one_elsewhere() -> N
     root = kept.update(content)
     proof = kept.tree().prove(b"7")
     own = OtherLeaf(sha256(b"7").digest(), sha256(b"").digest())
-    with pytest.raises(ProofMismatch, match="place"):
+    with pytest.raises(ProofMismatch, match="path"):
         check_absence(root, b"7", StateProof(proof.siblings, own))
     elsewhere = kept.tree().prove(b"8")
     with pytest.raises(ProofMismatch):

@@ -9,9 +9,9 @@ from ledger.state_tree import (
     EMPTY,
     OtherLeaf,
     StateProof,
+    branch_commitment,
     check_absence,
     check_presence,
-    fork_commitment,
     leaf_commitment,
     parse_state_proof,
 )
@@ -34,7 +34,7 @@ def key_with(bits: str) -> bytes:
 LEFT, RIGHT = key_with("0"), key_with("10")
 LEFT_LEAF = leaf_commitment(digest(LEFT), digest(b"left"))
 RIGHT_LEAF = leaf_commitment(digest(RIGHT), digest(b"right"))
-ROOT = fork_commitment(LEFT_LEAF, RIGHT_LEAF)
+ROOT = branch_commitment(LEFT_LEAF, RIGHT_LEAF)
 """A state of two keys, whose hashes differ in their first bit."""
 
 
@@ -63,7 +63,7 @@ def test_a_missing_key_is_shown_by_the_leaf_in_its_place() -> None:
     missing = key_with("00")
     other = OtherLeaf(digest(LEFT), digest(b"left"))
     check_absence(ROOT, missing, StateProof((RIGHT_LEAF,), other))
-    elsewhere = "state proof: its other key does not stand in this key's place"
+    elsewhere = "state proof: its other key is not on this key's path"
     assert refusal(check_absence, ROOT, key_with("11"), StateProof((RIGHT_LEAF,), other)) == (
         elsewhere
     )
@@ -74,8 +74,8 @@ def test_a_missing_key_is_shown_by_the_leaf_in_its_place() -> None:
 
 def test_a_missing_key_is_shown_by_an_empty_place() -> None:
     check_absence(EMPTY, LEFT, StateProof((), None))
-    root = fork_commitment(EMPTY, fork_commitment(RIGHT_LEAF, RIGHT_LEAF))
-    below = fork_commitment(RIGHT_LEAF, RIGHT_LEAF)
+    root = branch_commitment(EMPTY, branch_commitment(RIGHT_LEAF, RIGHT_LEAF))
+    below = branch_commitment(RIGHT_LEAF, RIGHT_LEAF)
     check_absence(root, LEFT, StateProof((below,), None))
     assert refusal(check_absence, root, RIGHT, StateProof((below,), None)) == NOWHERE
 
@@ -87,7 +87,7 @@ def test_a_walk_of_every_depth_leads_to_the_root_by_the_bits_of_the_key() -> Non
         root = LEFT_LEAF
         for at in range(depth - 1, -1, -1):
             pair = (siblings[at], root) if bits[at] == "1" else (root, siblings[at])
-            root = fork_commitment(*pair)
+            root = branch_commitment(*pair)
         check_presence(root, LEFT, b"left", StateProof(siblings[:depth], None))
 
 
@@ -100,7 +100,7 @@ def test_another_key_may_share_all_bits_above_and_not_the_last_one() -> None:
         assert refusal(
             check_absence, ROOT, LEFT, StateProof(siblings, OtherLeaf(shares, ROOT))
         ) == (NOWHERE)
-        assert "place" in refusal(
+        assert "path" in refusal(
             check_absence, ROOT, LEFT, StateProof(siblings, OtherLeaf(parts, ROOT))
         )
 

@@ -37,7 +37,7 @@ BY_DIGEST: dict[bytes, Callable[[bytes], bytes]] = {
 """Kinds whose key is a prefix and 32 bytes."""
 
 BY_BYTES: dict[bytes, Callable[[bytes], bytes]] = {
-    b"h": store_keys.history_key,
+    b"h": store_keys.backfill_key,
     b"p": store_keys.state_page_key,
     b"v": store_keys.state_key,
 }
@@ -148,6 +148,6 @@ def test_after_is_the_first_key_behind_all_with_a_prefix(
     prefix: bytes, rest: bytes, other: bytes
 ) -> None:
     prefix = b"i" + prefix
-    stop = store_keys.after(prefix)
+    stop = store_keys.prefix_end(prefix)
     assert prefix + rest < stop
     assert (other < stop) == (other < prefix or other.startswith(prefix))

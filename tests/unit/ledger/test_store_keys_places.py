@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from contracts.state import acts_list, dataset_key, grant_key, receipts_list
-from ledger.store_keys import place_of, record_id
+from contracts.state import dataset_key, grant_events_list, grant_key, receipts_list
+from ledger.store_keys import hash_key, record_id
 
 SPAN_MS = 4_096
 LATEST_MS = 65_536 * SPAN_MS
@@ -29,12 +29,12 @@ def test_ids_of_one_span_begin_alike_and_the_next_span_follows(
 
 def test_all_about_a_grant_lies_where_its_id_does_and_each_at_a_place_of_its_own() -> None:
     grant_id = record_id(b"a request", 1_700_000_000_000)
-    keys = [grant_key(grant_id), acts_list(grant_id), receipts_list(grant_id)]
-    places = {place_of(key) for key in keys}
+    keys = [grant_key(grant_id), grant_events_list(grant_id), receipts_list(grant_id)]
+    places = {hash_key(key) for key in keys}
     assert {place[:2] for place in places} == {grant_id[:2]}
     assert len({place[2:] for place in places}) == len(keys)
 
 
 def test_other_keys_are_spread() -> None:
     keys = [dataset_key("waterworks", f"consumption-by-quarter-{number}") for number in range(64)]
-    assert len({place_of(key)[:2] for key in keys}) > 60
+    assert len({hash_key(key)[:2] for key in keys}) > 60

@@ -56,7 +56,7 @@ def test_what_may_stand_in_a_proof_reads_back(extra: bytes | None, index: int, h
     ],
 )
 def test_what_may_not_stand_in_a_proof_is_said_to_be_another_spelling(data: bytes) -> None:
-    assert refusal(data) == "tlog-proof: it is not the one accepted spelling"
+    assert refusal(data) == "tlog-proof: it is not canonically encoded"
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ledger.errors import Malformed
-from ledger.tree import EMPTY_LIST, ListHead, leaf_hash, parse_list_head, rebuilds, root_of
+from ledger.tree import EMPTY_LIST, ListHead, leaf_hash, matches_head, parse_list_head, root_of
 
 
 @given(st.lists(st.binary(max_size=3), max_size=40), st.data())
@@ -16,12 +16,12 @@ def test_a_head_commits_to_every_item_and_their_order(items: list[bytes], draw) 
     assert parse_list_head(head.to_bytes()) == head
     assert head.count == len(items)
     assert head.root() == root_of([leaf_hash(item) for item in items])
-    assert rebuilds(head, items)
+    assert matches_head(head, items)
     if items:
         place = draw.draw(st.integers(0, len(items) - 1))
-        assert not rebuilds(head, items[:place] + items[place + 1 :])
-        assert not rebuilds(head, [*items[:place], items[place] + b"!", *items[place + 1 :]])
-    assert not rebuilds(head, [*items, b"more"])
+        assert not matches_head(head, items[:place] + items[place + 1 :])
+        assert not matches_head(head, [*items[:place], items[place] + b"!", *items[place + 1 :]])
+    assert not matches_head(head, [*items, b"more"])
 
 
 def test_a_head_with_a_wrong_number_of_hashes_is_malformed() -> None:

@@ -56,7 +56,7 @@ def test_what_is_wrong_with_an_inclusion_proof_is_said() -> None:
     whole = inclusion_proof(nodes, leaf_index=LeafIndex(5), tree_size=TreeSize(13))
     what = "inclusion proof: "
     outside = f"{what}no leaf {{}} in a tree of {{}}"
-    odd = f"{what}a hash in it has not 32 bytes"
+    odd = f"{what}one of its hashes is not 32 bytes long"
     assert refusal(lambda: included(13)) == outside.format(13, 13)
     assert refusal(lambda: included(-1)) == outside.format(-1, 13)
     assert refusal(lambda: included(0, 0, proof=())) == outside.format(0, 0)
@@ -85,7 +85,7 @@ def test_what_is_wrong_with_a_consistency_proof_is_said() -> None:
     assert refusal(lambda: consistent(13, 13, proof=())) == f"{what}equal sizes, different roots"
     assert refusal(lambda: consistent(proof=())) == f"{what}it has no hashes"
     assert refusal(lambda: consistent(proof=(bytes(31), *whole))) == (
-        f"{what}a hash in it has not 32 bytes"
+        f"{what}one of its hashes is not 32 bytes long"
     )
     assert refusal(lambda: consistent(proof=(*whole, bytes(32)))) == (
         f"{what}it has more hashes than the tree has levels"
@@ -105,7 +105,7 @@ def test_an_old_root_that_starts_the_path_is_judged_as_one_of_its_hashes() -> No
     proof = consistency_proof(nodes, old_size=TreeSize(8), new_size=TreeSize(13))
     consistent(8, old_root=root_of(HASHES[:8]), proof=proof)
     assert refusal(lambda: consistent(8, old_root=bytes(31), proof=proof)) == (
-        "consistency proof: a hash in it has not 32 bytes"
+        "consistency proof: one of its hashes is not 32 bytes long"
     )
 
 

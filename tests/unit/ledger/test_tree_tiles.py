@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from ledger.errors import Malformed
 from ledger.proofs import check_consistency, check_inclusion
 from ledger.tree import (
-    ROWS_MAX,
+    TILE_CACHE_SIZE,
     CompactRange,
     RightEdge,
     consistency_proof,
@@ -97,9 +97,9 @@ def test_a_reader_keeps_the_tiles_that_it_read_last_and_no_others(stored: Stored
         return stored.tile(level, index)
 
     reader = node_reader(TreeSize(66_000), leaf=stored.leaf, tile=tile)
-    for index in (0, 0, *range(2 * ROWS_MAX), 2 * ROWS_MAX - 1, 0):
+    for index in (0, 0, *range(2 * TILE_CACHE_SIZE), 2 * TILE_CACHE_SIZE - 1, 0):
         assert reader(0, index * 256) == stored.hashes[index * 256]
-    assert read == [*range(2 * ROWS_MAX), 0]
+    assert read == [*range(2 * TILE_CACHE_SIZE), 0]
 
 
 def test_a_subtree_that_is_not_complete_cannot_be_read(stored: Stored) -> None:
@@ -163,14 +163,14 @@ def test_a_leaf_may_complete_tiles_of_every_level() -> None:
 @pytest.mark.parametrize(
     ("path", "why"),
     [
-        ("", "'' is no tile index"),
-        ("1", "'1' is no tile index"),
-        ("1/000", "'1/000' is no tile index"),
-        ("abc", "'abc' is no tile index"),
-        ("x001", "'x001' is no tile index"),
-        ("٠٠٠", "'٠٠٠' is no tile index"),
-        ("x000/001", "'x000/001' is a second spelling of '001'"),
-        ("001/000", "'001/000' is a second spelling of 'x001/000'"),
+        ("", "'' is not a tile index"),
+        ("1", "'1' is not a tile index"),
+        ("1/000", "'1/000' is not a tile index"),
+        ("abc", "'abc' is not a tile index"),
+        ("x001", "'x001' is not a tile index"),
+        ("٠٠٠", "'٠٠٠' is not a tile index"),
+        ("x000/001", "'x000/001' is a non-canonical form of '001'"),
+        ("001/000", "'001/000' is a non-canonical form of 'x001/000'"),
     ],
 )
 def test_what_is_wrong_with_an_index_path_is_said(path: str, why: str) -> None:

@@ -17,7 +17,7 @@ from vectors.decoders import AGAIN
 from vectors.generate import GOLDEN, golden_text
 from vectors.plain import from_json
 
-from ledger.attachments import attached_fault
+from ledger.attachments import attachment_error
 from ledger.checkpoints import certificate_from_note, check_certificate, parse_certificate
 from ledger.errors import Malformed
 from ledger.genesis import parse_enrolment_file, parse_genesis_file
@@ -25,7 +25,7 @@ from ledger.notes import parse_note
 from ledger.proofs import check_consistency, check_inclusion
 from ledger.records import parse_record
 from ledger.state_tree import StateTree, check_absence, check_presence, parse_state_proof
-from ledger.tree import parse_list_head, rebuilds
+from ledger.tree import matches_head, parse_list_head
 from ledger.types import LeafIndex, TreeSize
 
 VECTORS: list[dict[str, Any]] = json.loads(GOLDEN.read_text(encoding="ascii"))
@@ -195,7 +195,7 @@ def test_what_is_attached_is_bound_by_the_header_by_hand() -> None:
         form, digest, count, size_bytes = unpack(unpack(leaf)[1])[10]
         parsed = parse_record(data_of(BY_NAME[name]))
         assert parsed.header.attached is not None
-        assert attached_fault(parsed.header.attached, attached) is None
+        assert attachment_error(parsed.header.attached, attached) is None
         assert size_bytes == len(attached)
         if form == "items":
             items = list(unpack(attached))
@@ -301,7 +301,7 @@ def test_checkpoint_cosignature_certificate_and_note_say_the_same(name: str) -> 
     sets = [
         tuple(map(bytes.fromhex, voters)) for voters in BY_NAME[f"certificate/{name}"]["voter_sets"]
     ]
-    check_certificate(certificate, ledger_id=ledger_id, voter_sets=sets, lying_voters=0)
+    check_certificate(certificate, ledger_id=ledger_id, voter_sets=sets, byzantine_voters=0)
     assert len(sets) == (2 if name == "joint" else 1)
 
 
@@ -397,7 +397,7 @@ def test_list_heads_rebuild_from_their_items() -> None:
     for vector in of_format("list head"):
         items = [item.encode() for item in vector["items"]]
         head = parse_list_head(data_of(vector))
-        assert rebuilds(head, items)
+        assert matches_head(head, items)
         assert head.root() == naive_root(items) == field(vector, "root")
     assert len(BY_NAME["list-head/seven"]["items"]) == 7
 

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support import reference_vrf
 
-from ledger.vrf import PROOF_BYTES, VrfKey, output_of, verified
+from ledger.vrf import PROOF_BYTES, VrfKey, output_of, verify_proof
 
 EXAMPLES = [
     (
@@ -57,7 +57,12 @@ def test_the_rfcs_examples_hold(example: tuple[str, ...]) -> None:
     key = VrfKey(seed)
     assert key.public_key == public_key
     assert key.prove(message) == proof
-    assert key.output(message) == output_of(proof) == verified(public_key, message, proof) == output
+    assert (
+        key.output(message)
+        == output_of(proof)
+        == verify_proof(public_key, message, proof)
+        == output
+    )
     assert reference_vrf.verify(public_key, message, proof) == output
 
 
@@ -66,35 +71,38 @@ def test_the_rfcs_examples_hold(example: tuple[str, ...]) -> None:
 def test_a_proof_holds_with_no_other_bit(seed: bytes, message: bytes, bit: int) -> None:
     key = VrfKey(seed)
     proof = key.prove(message)
-    output = verified(key.public_key, message, proof)
+    output = verify_proof(key.public_key, message, proof)
     assert output == key.output(message) == reference_vrf.verify(key.public_key, message, proof)
     changed = (int.from_bytes(proof, "big") ^ 1 << bit).to_bytes(PROOF_BYTES, "big")
-    assert verified(key.public_key, message, changed) is None
-    assert verified(key.public_key, message + b"x", proof) is None
+    assert verify_proof(key.public_key, message, changed) is None
+    assert verify_proof(key.public_key, message + b"x", proof) is None
 
 
 def test_a_scalar_has_one_encoding() -> None:
     scalar = int.from_bytes(PROOF[48:], "little") + reference_vrf.Q
     assert scalar < 2**256
-    assert verified(KEY.public_key, b"somebody", PROOF[:48] + scalar.to_bytes(32, "little")) is None
+    assert (
+        verify_proof(KEY.public_key, b"somebody", PROOF[:48] + scalar.to_bytes(32, "little"))
+        is None
+    )
 
 
 @pytest.mark.parametrize("length", [0, 32, PROOF_BYTES - 1, PROOF_BYTES + 1])
 def test_a_proof_has_one_length(length: int) -> None:
-    assert verified(KEY.public_key, b"somebody", (PROOF + b"\x00")[:length]) is None
+    assert verify_proof(KEY.public_key, b"somebody", (PROOF + b"\x00")[:length]) is None
 
 
 @pytest.mark.parametrize("point", LOW_ORDER)
 def test_points_of_low_or_mixed_order_are_neither_keys_nor_proofs(point: str) -> None:
     low = bytes.fromhex(point)
-    assert verified(low, b"somebody", PROOF) is None
-    assert verified(KEY.public_key, b"somebody", low + PROOF[32:]) is None
+    assert verify_proof(low, b"somebody", PROOF) is None
+    assert verify_proof(KEY.public_key, b"somebody", low + PROOF[32:]) is None
     if point == LOW_ORDER[0]:
         return
     mixed = nacl.bindings.crypto_core_ed25519_add(PROOF[:32], low)
     key = nacl.bindings.crypto_core_ed25519_add(KEY.public_key, low)
-    assert verified(KEY.public_key, b"somebody", mixed + PROOF[32:]) is None
-    assert verified(key, b"somebody", PROOF) is None
+    assert verify_proof(KEY.public_key, b"somebody", mixed + PROOF[32:]) is None
+    assert verify_proof(key, b"somebody", PROOF) is None
 
 
 def test_a_second_proof_with_a_point_of_mixed_order_is_refused() -> None:
@@ -107,7 +115,7 @@ def test_a_second_proof_with_a_point_of_mixed_order_is_refused() -> None:
     secret = reference_vrf.secret_of(seed)
     proof = reference_vrf.prove_with(secret, b"somebody", point)
     assert reference_vrf.verify(KEY.public_key, b"somebody", proof) == output_of(PROOF)
-    assert verified(KEY.public_key, b"somebody", proof) is None
+    assert verify_proof(KEY.public_key, b"somebody", proof) is None
 
 
 def test_a_seed_of_another_length_is_a_mistake() -> None:

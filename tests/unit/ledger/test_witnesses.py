@@ -44,7 +44,7 @@ def test_verifier_keys_are_read_as_they_are_written(kind: int, length: int) -> N
     name, tag, encoded = str(known).split("+", 2)
     assert tag == key_id(name, kind, known.public_key).hex()
     no_form, no_base64 = "is not name+key id+base64", "has no base64 at its end"
-    no_length, no_id = "is not of this length", "its key id is not that of its name and key"
+    no_length, no_id = "is not of this length", "its key id does not match its name and key"
     unknown_type = b64encode(b"\x09" + known.public_key).decode()
     long_name, longer = "x" * NAME_BYTES_MAX, "x" * (NAME_BYTES_MAX + 1)
     at_the_limit = VerifierKey(long_name, kind, known.public_key)
@@ -89,11 +89,11 @@ def test_an_answer_is_one_signature_line_or_more() -> None:
     line = line_by(witness, (9).to_bytes(8, "big") + bytes(64))
     body = Note(b"", (line, line)).to_bytes().removeprefix(b"\n")
     assert parse_cosignatures(body) == (line, line)
-    assert witness.made(line) and not KEY.made(line)
+    assert witness.matches(line) and not KEY.matches(line)
     for wrong, why in (
-        (b"", "answer: its last line does not end"),
-        (body[:-1], "answer: its last line does not end"),
-        (b"\xff\n", "answer: it is not UTF-8"),
+        (b"", "response: its last line does not end"),
+        (body[:-1], "response: its last line does not end"),
+        (b"\xff\n", "response: it is not UTF-8"),
         (body + b"\n", "note: "),
         (b"text\n", "note: "),
     ):

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from node.config import check_address, load_config, load_guest
+from node.config import load_config, load_hosted_config, parse_address
 from node.errors import ConfigInvalid, Unavailable
 
 GOOD = '[node]\ndepartment = "housing"\n'
@@ -28,7 +28,7 @@ def test_a_short_file_has_every_default(tmp_path: Path) -> None:
     [
         ("[node]\n", "node.department is missing"),
         (GOOD + "[nod]\n", "unknown section [nod]; did you mean node?"),
-        (GOOD + "[zzz]\n", "known are: node, rpc"),
+        (GOOD + "[zzz]\n", "valid names are: node, rpc"),
         (
             GOOD + "[rpc]\ntick_mss = 3\n",
             "rpc.tick_mss is an unknown setting; did you mean tick_ms?",
@@ -41,16 +41,22 @@ def test_a_short_file_has_every_default(tmp_path: Path) -> None:
         (GOOD + '[http]\nlisten = "8400"\n', "http.listen = '8400' is not host:port"),
         (GOOD + '[http]\nlisten = "a:99999"\n', "is not host:port"),
         (GOOD + '[http]\nlisten = "a:²"\n', "is not host:port"),
-        (GOOD + '[http]\ntls_key = "k.pem"\n', "belong together"),
+        (GOOD + '[http]\ntls_key = "k.pem"\n', "must be set together"),
         (GOOD + "rpc = 3\n", "node.rpc is an unknown setting"),
         ("rpc = 3\n" + GOOD, "rpc = 3: Expected `object`"),
         (GOOD + '[peers]\nabc = "x:1"\n', "peers.abc is not a node id"),
-        (GOOD + "[guests]\ntransport = 3\n", "guests.transport = 3: Expected `str`"),
-        (GOOD + '[console]\nissuer = "https://id.example"\n', "needs console.client_id"),
-        (GOOD + '[console]\ntime_zone = "Asia/Shangri-La"\n', "'Asia/Shangri-La' is not known"),
-        (GOOD + '[roles]\nclerks = "stewart"\n', "is no role; did you mean steward?"),
-        (GOOD + "[node]\n", "is not TOML"),
-        ("\x00", "is not TOML"),
+        (
+            GOOD + "[hosted_departments]\ntransport = 3\n",
+            "hosted_departments.transport = 3: Expected `str`",
+        ),
+        (GOOD + '[console]\nissuer = "https://id.example"\n', "requires console.client_id"),
+        (
+            GOOD + '[console]\ntime_zone = "Asia/Shangri-La"\n',
+            "'Asia/Shangri-La' is not a time zone",
+        ),
+        (GOOD + '[roles]\nclerks = "stewart"\n', "is not a valid role; did you mean steward?"),
+        (GOOD + "[node]\n", "is not valid TOML"),
+        ("\x00", "is not valid TOML"),
     ],
 )
 def test_what_is_wrong_is_named(tmp_path: Path, text: str, said: str) -> None:
@@ -62,19 +68,23 @@ def test_what_is_wrong_is_named(tmp_path: Path, text: str, said: str) -> None:
 
 
 def test_the_folder_of_a_hosted_department_has_to_be_its_own(tmp_path: Path) -> None:
-    host = load_config(written(tmp_path, GOOD + '[guests]\ntransport = "guest"\n'))
-    with pytest.raises(ConfigInvalid, match="guests.transport: .* is not there") as lost:
-        load_guest(host, "transport")
-    assert "If the folder has moved, correct it there" in lost.value.remedy
-    unfit = load_config(written(tmp_path, GOOD + f'[guests]\ntransport = "{"x" * 300}"\n'))
+    host = load_config(written(tmp_path, GOOD + '[hosted_departments]\ntransport = "guest"\n'))
+    with pytest.raises(
+        ConfigInvalid, match="hosted_departments.transport: .* does not exist"
+    ) as lost:
+        load_hosted_config(host, "transport")
+    assert "If the directory has moved, correct this setting" in lost.value.remedy
+    unfit = load_config(
+        written(tmp_path, GOOD + f'[hosted_departments]\ntransport = "{"x" * 300}"\n')
+    )
     with pytest.raises(Unavailable, match="name too long"):
-        load_guest(unfit, "transport")
+        load_hosted_config(unfit, "transport")
     (tmp_path / "guest").mkdir()
     written(tmp_path / "guest", GOOD)
-    with pytest.raises(ConfigInvalid, match="is of housing, not of transport"):
-        load_guest(host, "transport")
-    with pytest.raises(ConfigInvalid, match="does not name transprt; did you mean transport"):
-        load_guest(host, "transprt")
+    with pytest.raises(ConfigInvalid, match="belongs to housing, not to transport"):
+        load_hosted_config(host, "transport")
+    with pytest.raises(ConfigInvalid, match="does not list transprt; did you mean transport"):
+        load_hosted_config(host, "transprt")
 
 
 def test_a_missing_file_is_said(tmp_path: Path) -> None:
@@ -83,4 +93,4 @@ def test_a_missing_file_is_said(tmp_path: Path) -> None:
 
 
 def test_addresses_may_be_ipv6() -> None:
-    assert check_address("listen", "[::1]:7400") == ("::1", 7400)
+    assert parse_address("listen", "[::1]:7400") == ("::1", 7400)

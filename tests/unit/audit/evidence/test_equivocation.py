@@ -15,17 +15,17 @@ from support.factories import Consortium
 from support.forged_ledgers import Branch, cosign
 from support.leveldb_ledger import dataset
 
-from audit.evidence.equivocation import TwoCheckpoints, TwoProposals, blame
-from audit.evidence.forks import full_path, roots_at
-from audit.evidence.format import Convicted, check_evidence, evidence_file
+from audit.evidence.equivocation import CheckpointPair, ProposalPair, find_equivocations
+from audit.evidence.forks import build_consistency_path, compute_roots
+from audit.evidence.format import VerifiedEvidence, build_evidence_file, check_evidence
 from audit.evidence.statements import (
     CheckpointSignature,
+    ConsistencyPath,
     Statements,
-    of_certificate,
-    signatories_of,
+    certificate_statements,
+    genesis_signatories,
 )
-from audit.evidence.statements import Path as ConsistencyPath
-from audit.proofs.format import ProofRefused
+from audit.proofs.format import InvalidProof
 from ledger import store_keys
 from ledger.checkpoints import Checkpoint, Cosignature
 from ledger.codec import encode
@@ -64,10 +64,12 @@ def trunk(consortium: Consortium) -> Branch:
 def accused(*stores: Branch, more: Statements | None = None) -> tuple[str, ...]:
     """Departments named from these stores, by an evidence file that holds."""
     genesis = stores[0].genesis
-    found = blame(signatories_of(genesis.genesis), genesis.ledger_id, stores, more=more)
+    found = find_equivocations(
+        genesis_signatories(genesis.genesis), genesis.ledger_id, stores, extra=more
+    )
     if not found:
         return ()
-    return check_evidence(evidence_file(found, genesis), genesis).departments
+    return check_evidence(build_evidence_file(found, genesis), genesis).departments
 
 
 def forked(trunk: Branch, *, blocks: tuple[int, int] = (1, 1)) -> tuple[Branch, Branch]:
@@ -139,10 +141,14 @@ def test_a_leader_that_does_not_build_on_its_own_entry_is_named(trunk: Branch) -
     other.block(term=7, leader="transport")
     assert accused(one, other) == ("transport",)
     genesis = trunk.genesis
-    found = blame(signatories_of(genesis.genesis), genesis.ledger_id, (one, other))
-    (liar,) = check_evidence(evidence_file(found, genesis), genesis).accused
+    found = find_equivocations(
+        genesis_signatories(genesis.genesis), genesis.ledger_id, (one, other)
+    )
+    (liar,) = check_evidence(build_evidence_file(found, genesis), genesis).accused
     what = "an entry for index 7 that does not build on its own before it"
-    assert liar.words == (f"transport (node {liar.node_id.hex()}) led term 7 and signed {what}.",)
+    assert liar.sentences == (
+        f"transport (node {liar.node_id.hex()}) led term 7 and signed {what}.",
+    )
 
 
 def test_leaders_of_different_terms_replace_each_other_and_are_honest(trunk: Branch) -> None:
@@ -183,7 +189,7 @@ def test_signers_at_different_sizes_are_named(trunk: Branch) -> None:
 def test_two_certificates_are_enough_where_heights_or_sizes_meet(trunk: Branch) -> None:
     one, other = forked(trunk)
     certificates = [
-        of_certificate(branch.certify(names))
+        certificate_statements(branch.certify(names))
         for branch, names in ((one, (*LIARS, "housing")), (other, (*LIARS, "tourism")))
     ]
     assert accused(trunk, more=certificates[0] + certificates[1]) == LIARS
@@ -192,7 +198,7 @@ def test_two_certificates_are_enough_where_heights_or_sizes_meet(trunk: Branch) 
 def test_the_absence_of_a_path_proves_nothing(trunk: Branch) -> None:
     one, other = forked(trunk, blocks=(1, 2))
     certificates = [
-        of_certificate(branch.certify(names))
+        certificate_statements(branch.certify(names))
         for branch, names in ((one, (*LIARS, "housing")), (other, (*LIARS, "tourism")))
     ]
     assert accused(trunk, more=certificates[0] + certificates[1]) == ()
@@ -232,7 +238,7 @@ def test_a_certificate_that_a_node_met_is_enough_with_its_path(trunk: Branch) ->
     one, other = forked(trunk, blocks=(1, 2))
     ours = one.certify((*LIARS, "housing"))
     theirs = other.certify((*LIARS, "tourism"))
-    path = full_path(other, old_size=ours.tree_size, new_size=theirs.tree_size)
+    path = build_consistency_path(other, old_size=ours.tree_size, new_size=theirs.tree_size)
     witness = trunk.copy()
     kept = CertifiedOther(theirs.to_bytes(), one.checkpoint.body(), path, ours.to_bytes())
     witness.values[store_keys.evidence_key(0)] = evidence_bytes(kept)
@@ -307,7 +313,7 @@ def test_an_impossible_signature_does_not_hide_a_fork(trunk: Branch) -> None:
     for height, size in ((0, 0), (0, 5), (5, 0)):
         row = encode((height, size, bytes(32), 0, bytes(64)))
         one.values[store_keys.own_signature_key(Height(height + size))] = row
-    assert roots_at(one, [0, 2]) == roots_at(one, [2]) != {}
+    assert compute_roots(one, [0, 2]) == compute_roots(one, [2]) != {}
     assert accused(one, other) == LIARS
 
 
@@ -351,21 +357,21 @@ def test_random_bytes_in_every_place_of_a_store_name_nobody(trunk: Branch) -> No
 def files(trunk: Branch) -> dict[str, bytes]:
     """Evidence files by what they show."""
     genesis = trunk.genesis
-    signatories = signatories_of(genesis.genesis)
+    signatories = genesis_signatories(genesis.genesis)
     made = {}
     for name, blocks in (("sizes", (1, 1)), ("path", (1, 2))):
         one, other = forked(trunk, blocks=blocks)
         for index in (6, 7):
             one.values.pop(store_keys.entry_key(index), None)
-        found = blame(signatories, genesis.ledger_id, (one, other))
-        assert all(isinstance(each, TwoCheckpoints) for each in found)
-        made[name] = evidence_file(found, genesis)
+        found = find_equivocations(signatories, genesis.ledger_id, (one, other))
+        assert all(isinstance(each, CheckpointPair) for each in found)
+        made[name] = build_evidence_file(found, genesis)
     one, other = forked(trunk)
-    found = blame(signatories, genesis.ledger_id, (one, other))
-    made["proposals"] = evidence_file(
-        [each for each in found if isinstance(each, TwoProposals)], genesis
+    found = find_equivocations(signatories, genesis.ledger_id, (one, other))
+    made["proposals"] = build_evidence_file(
+        [each for each in found if isinstance(each, ProposalPair)], genesis
     )
-    made["both"] = evidence_file(found, genesis)
+    made["both"] = build_evidence_file(found, genesis)
     return made
 
 
@@ -376,20 +382,20 @@ def test_evidence_says_who_and_what(files: dict[str, bytes], trunk: Branch) -> N
     twice = [each.kind for each in shown["both"].accused if each.department == "civil-affairs"]
     assert twice == ["checkpoints", "proposals"]
     for convicted in shown.values():
-        assert all(entry.voter and entry.words for entry in convicted.accused)
+        assert all(entry.voter and entry.sentences for entry in convicted.accused)
         json.dumps(convicted.facts())
-    same, larger = "No single ledger can have both.", "The tree of the larger has another root"
-    assert {entry.words[-1] for entry in shown["sizes"].accused} == {same}
-    assert {entry.words[-1] for entry in shown["path"].accused} == {
+    same, larger = "No single ledger can contain both.", "The larger tree has a different root"
+    assert {entry.sentences[-1] for entry in shown["sizes"].accused} == {same}
+    assert {entry.sentences[-1] for entry in shown["path"].accused} == {
         f"{larger} at the smaller size."
     }
 
 
-def convicts(data: bytes, trunk: Branch) -> Convicted | None:
+def convicts(data: bytes, trunk: Branch) -> VerifiedEvidence | None:
     try:
         return check_evidence(data, trunk.genesis)
-    except ProofRefused as error:
-        return None if error.remedy else Convicted(b"", "a refusal without a remedy", ())
+    except InvalidProof as error:
+        return None if error.remedy else VerifiedEvidence(b"", "a refusal without a remedy", ())
 
 
 @pytest.mark.parametrize("name", ["sizes", "path", "proposals"])
@@ -424,7 +430,7 @@ def test_evidence_cannot_name_another(files: dict[str, bytes], trunk: Branch) ->
 
     honest = trunk.consortium.checkpoint_signer("housing").public_key.hex()
     node_id, department, path = first["node_id"], first["department"], first["path"]
-    order, nothing = "a pair does not stand in its order", "it does not show that"
+    order, nothing = "a pair is not in canonical order", "it does not prove that"
     nobodys = spoiled(data, lambda content: content["accused"][0].update(node_id="00" * 32))
     unneeded = spoiled(files["sizes"], lambda content: content["accused"][0].update(path=path))
     for refused, why in (
@@ -453,10 +459,10 @@ def test_evidence_cannot_name_another(files: dict[str, bytes], trunk: Branch) ->
         ),
         (
             spoiled(data, lambda content: content.update(ledger_id="00" * 32)),
-            "it is about another ledger than this genesis'",
+            "it is about a ledger that does not belong to this genesis file",
         ),
     ):
-        with pytest.raises(ProofRefused) as caught:
+        with pytest.raises(InvalidProof) as caught:
             check_evidence(refused, trunk.genesis)
         assert str(caught.value) == f"evidence: {why}"
         if "another ledger" in why:
@@ -468,7 +474,7 @@ def test_evidence_under_a_genesis_that_not_all_have_signed_convicts_nobody(
 ) -> None:
     genesis = trunk.genesis
     less = type(genesis)(genesis.genesis, genesis.genesis_bytes, genesis.signatures[1:])
-    with pytest.raises(ProofRefused) as caught:
+    with pytest.raises(InvalidProof) as caught:
         check_evidence(files["path"], less)
     assert str(caught.value) == f"genesis: not signed by {genesis.signatures[0].department}"
     assert "consortium merge" in caught.value.remedy

@@ -5,11 +5,18 @@ from support.factories import Consortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 
-from audit.evidence.forks import compare, full_path, leaves, ledger_of, place, roots_at
+from audit.evidence.forks import (
+    build_consistency_path,
+    compare_checkpoint,
+    compare_ledgers,
+    compute_roots,
+    iter_contiguous_leaves,
+    read_ledger_id,
+)
 from audit.export import exported
 from audit.verify.verifier import Verifier
 from ledger import store_keys
-from ledger.checkpoints import Checkpoint, contradict
+from ledger.checkpoints import Checkpoint, are_conflicting
 from ledger.errors import Malformed
 from ledger.tree import consistency_proof, leaf_hash, root_of
 from ledger.types import LeafIndex, TreeSize
@@ -35,9 +42,9 @@ def test_a_branch_made_for_tests_is_a_ledger_that_the_auditor_accepts(trunk: Bra
 
 
 def test_equal_ledgers_are_the_same(trunk: Branch) -> None:
-    found = compare(trunk, trunk.copy())
+    found = compare_ledgers(trunk, trunk.copy())
     assert (found.relation, found.leaf_index, found.shorter) == ("same", None, None)
-    assert found.common == found.ends[0] == found.ends[1]
+    assert found.common == found.heads[0] == found.heads[1]
     assert found.common.height == 9 and found.common.root == trunk.checkpoint.root
 
 
@@ -45,10 +52,10 @@ def test_a_ledger_that_ends_earlier_is_a_prefix(trunk: Branch) -> None:
     longer = trunk.copy()
     longer.block()
     for pair, shorter in (((trunk, longer), 0), ((longer, trunk), 1)):
-        found = compare(*pair)
+        found = compare_ledgers(*pair)
         assert (found.relation, found.shorter) == ("prefix", shorter)
         assert found.leaf_index == trunk.checkpoint.tree_size
-        assert found.common.height == 9 and found.ends[1 - shorter].height == 10
+        assert found.common.height == 9 and found.heads[1 - shorter].height == 10
 
 
 def test_ledgers_that_go_on_differently_are_forked_where_they_part(
@@ -58,42 +65,42 @@ def test_ledgers_that_go_on_differently_are_forked_where_they_part(
     one.block(dataset(consortium, "health", "mine"))
     other.block(dataset(consortium, "health", "yours"))
     other.block()
-    found = compare(one, other)
+    found = compare_ledgers(one, other)
     assert (found.relation, found.shorter) == ("fork", None)
     assert found.common.height == 9 and found.leaf_index == trunk.checkpoint.tree_size
-    assert [end.height for end in found.ends] == [10, 11]
-    assert found.ends[0].root == one.checkpoint.root
+    assert [end.height for end in found.heads] == [10, 11]
+    assert found.heads[0].root == one.checkpoint.root
 
 
 def test_a_ledger_that_lacks_leaves_is_no_shorter_one(trunk: Branch) -> None:
     gap, joined = trunk.copy(), trunk.copy()
     del gap.values[store_keys.leaf_key(LeafIndex(6))]
-    joined.values[store_keys.JOINED_MARK] = joined.values[store_keys.TIP_MARK]
+    joined.values[store_keys.BACKFILL_MARK] = joined.values[store_keys.TIP_MARK]
     for key in [key for key in joined.values if key[:1] == store_keys.LEAF]:
         del joined.values[key]
-    for lacking, why in ((gap, "leaf 6 is missing"), (joined, "older blocks are still to come")):
+    for lacking, why in ((gap, "leaf 6 is missing"), (joined, "still backfilling older blocks")):
         with pytest.raises(Malformed, match=why):
-            compare(lacking, trunk)
+            compare_ledgers(lacking, trunk)
         with pytest.raises(Malformed, match=why):
             list(exported(lacking, trunk.genesis))
     with pytest.raises(Malformed, match="older blocks"):
-        place(trunk.checkpoint, joined)
+        compare_checkpoint(trunk.checkpoint, joined)
 
 
 def test_an_old_checkpoint_has_its_place(trunk: Branch) -> None:
     end = trunk.checkpoint
-    earlier = Checkpoint(end.ledger_id, 4, 8, roots_at(trunk, [8])[8])
-    assert place(end, trunk) == "same"
-    assert place(earlier, trunk) == "prefix"
-    assert place(Checkpoint(end.ledger_id, 4, 8, bytes(32)), trunk) == "fork"
-    assert place(Checkpoint(end.ledger_id, 99, 999, bytes(32)), trunk) == "unknown"
+    earlier = Checkpoint(end.ledger_id, 4, 8, compute_roots(trunk, [8])[8])
+    assert compare_checkpoint(end, trunk) == "same"
+    assert compare_checkpoint(earlier, trunk) == "prefix"
+    assert compare_checkpoint(Checkpoint(end.ledger_id, 4, 8, bytes(32)), trunk) == "fork"
+    assert compare_checkpoint(Checkpoint(end.ledger_id, 99, 999, bytes(32)), trunk) == "unknown"
 
 
 def test_paths_from_leaves_are_those_of_the_tree(trunk: Branch) -> None:
-    hashes = [leaf_hash(leaf) for leaf in leaves(trunk)]
+    hashes = [leaf_hash(leaf) for leaf in iter_contiguous_leaves(trunk)]
     last = len(hashes)
     for old in range(1, last):
-        path = full_path(trunk, old_size=old, new_size=last)
+        path = build_consistency_path(trunk, old_size=old, new_size=last)
         known = consistency_proof(
             lambda level, index: root_of(hashes[index << level : (index + 1) << level]),
             old_size=TreeSize(old),
@@ -104,11 +111,11 @@ def test_paths_from_leaves_are_those_of_the_tree(trunk: Branch) -> None:
         end = Checkpoint(bytes(32), 100, last, root_of(hashes))
         right = Checkpoint(bytes(32), 50, old, root_of(hashes[:old]))
         wrong = Checkpoint(bytes(32), 50, old, bytes(32))
-        assert not contradict(right, end, path)
-        assert contradict(wrong, end, path)
+        assert not are_conflicting(right, end, path)
+        assert are_conflicting(wrong, end, path)
 
 
 def test_a_store_says_which_ledger_it_holds(trunk: Branch, consortium: Consortium) -> None:
-    assert ledger_of(trunk) == consortium.ledger_id
-    assert ledger_of(Branch(consortium)) is None
-    assert compare(Branch(consortium), Branch(consortium)).relation == "same"
+    assert read_ledger_id(trunk) == consortium.ledger_id
+    assert read_ledger_id(Branch(consortium)) is None
+    assert compare_ledgers(Branch(consortium), Branch(consortium)).relation == "same"

@@ -27,7 +27,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (folder / "continued.json").write_bytes(continued.to_json())
     write_store(trunk, folder / "trunk")
     (folder / "genesis.json").write_bytes(consortium.genesis_file.to_json())
-    TrustedCheckpointStore(folder).remember(trunk.checkpoint)
+    TrustedCheckpointStore(folder).save(trunk.checkpoint)
     for name, third in (("one", "housing"), ("other", "tourism")):
         branch = trunk.copy()
         branch.block(dataset(consortium, "health", name), log=False)

@@ -65,7 +65,7 @@ def node_with(branch: Branch, folder: Path) -> Iterator[tuple[str, str]]:
     )
     author = SimpleNamespace(department="health")
     config = SimpleNamespace(console=SimpleNamespace(enabled=False))
-    service = SimpleNamespace(node=node, tokens=tokens, author=author, config=config)
+    service = SimpleNamespace(node=node, tokens=tokens, signer=author, config=config)
     service.departments = (service,)
     app = make_app(cast("Department", service))
     listener = socket.create_server(("127.0.0.1", free_ports(1)[0]))

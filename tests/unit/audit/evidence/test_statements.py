@@ -10,13 +10,13 @@ from support.factories import Consortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset
 
-from audit.evidence.equivocation import TwoProposals, blame
+from audit.evidence.equivocation import ProposalPair, find_equivocations
 from audit.evidence.statements import (
     ProposalSignature,
-    parse_shown_proposal,
-    show_proposal,
-    signatories_of,
-    statements_of,
+    collect_statements,
+    encode_served_proposal,
+    genesis_signatories,
+    parse_served_proposal,
 )
 from ledger import store_keys
 from ledger.errors import Malformed
@@ -45,27 +45,27 @@ def test_a_proposal_is_shown_with_what_its_leader_signed() -> None:
     for index, before in ((1, None), (2, entry_at(branch, 1))):
         stored = entry_at(branch, index)
         (term, _, _, proposer, signature), _ = msgspec.msgpack.decode(stored)
-        shown = show_proposal(stored, before, ledger_id)
+        shown = encode_served_proposal(stored, before, ledger_id)
         assert shown is not None
         assert len(msgspec.msgpack.decode(shown)) == 6
-        parsed = parse_shown_proposal(shown, ledger_id)
+        parsed = parse_served_proposal(shown, ledger_id)
         assert (parsed.ledger_id, parsed.node_id) == (ledger_id, proposer)
         assert (parsed.term, parsed.index, parsed.signature) == (term, index, signature)
         assert before is None or parsed.previous_hash == msgspec.msgpack.decode(before)[1]
         assert parsed.entry_hash == msgspec.msgpack.decode(stored)[1]
-        signatory = signatories_of(branch.genesis.genesis)[proposer]
+        signatory = genesis_signatories(branch.genesis.genesis)[proposer]
         assert signatory.department == "transport"
-        assert blame({}, ledger_id, [branch]) == ()
+        assert find_equivocations({}, ledger_id, [branch]) == ()
 
 
 def test_what_does_not_say_what_was_signed_is_not_shown() -> None:
     branch = branch_of(2)
     ledger_id = branch.genesis.ledger_id
-    assert show_proposal(entry_at(branch, 2), None, ledger_id) is None
-    assert show_proposal(b"\xc1", None, ledger_id) is None
-    assert show_proposal(entry_at(branch, 2), b"\xc1", ledger_id) is None
+    assert encode_served_proposal(entry_at(branch, 2), None, ledger_id) is None
+    assert encode_served_proposal(b"\xc1", None, ledger_id) is None
+    assert encode_served_proposal(entry_at(branch, 2), b"\xc1", ledger_id) is None
     with pytest.raises(Malformed, match=r"^proposal: .*Expected `array`"):
-        parse_shown_proposal(b"\x01", ledger_id)
+        parse_served_proposal(b"\x01", ledger_id)
 
 
 def proposal(**changes: object) -> ProposalSignature:
@@ -98,8 +98,8 @@ NEXT = proposal(index=6, previous_hash=FIRST.entry_hash)
 def test_two_proposals_contradict_each_other_in_one_place_or_the_next_of_one_term(
     other: ProposalSignature, contradicts: bool
 ) -> None:
-    assert TwoProposals(FIRST, other).contradict() is contradicts
-    assert TwoProposals(other, FIRST).contradict() is contradicts
+    assert ProposalPair(FIRST, other).is_conflicting() is contradicts
+    assert ProposalPair(other, FIRST).is_conflicting() is contradicts
 
 
 def test_what_cannot_be_read_hides_nothing_that_comes_after_it() -> None:
@@ -111,11 +111,11 @@ def test_what_cannot_be_read_hides_nothing_that_comes_after_it() -> None:
         branch.values[store_keys.certificate_key(Height(0))] = b"\xc1"
         branch.values[store_keys.own_signature_key(Height(0))] = b"\xc1"
         branch.values[store_keys.entry_key(0)] = b"\xc1" + name.encode()
-    ledger_id, signatories = one.genesis.ledger_id, signatories_of(one.genesis.genesis)
-    found = blame(signatories, ledger_id, [one, other])
+    ledger_id, signatories = one.genesis.ledger_id, genesis_signatories(one.genesis.genesis)
+    found = find_equivocations(signatories, ledger_id, [one, other])
     named = {signatories[each.node_id].department for each in found}
     assert named == {*LIARS, "housing"}
-    assert any(isinstance(each, TwoProposals) for each in found)
+    assert any(isinstance(each, ProposalPair) for each in found)
 
 
 def test_every_piece_of_evidence_counts_whatever_lies_beside_it() -> None:
@@ -131,6 +131,6 @@ def test_every_piece_of_evidence_counts_whatever_lies_beside_it() -> None:
         (3, evidence_bytes(SignedOther(node_id, text, checkpoint.body()))),
     ):
         branch.values[store_keys.evidence_key(number)] = evidence
-    statements = statements_of([branch], branch.genesis.ledger_id, {})
+    statements = collect_statements([branch], branch.genesis.ledger_id, {})
     assert [each.index for each in statements.proposals] == [1, 1]
     assert [each.checkpoint for each in statements.checkpoints] == [checkpoint]

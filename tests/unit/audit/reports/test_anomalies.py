@@ -28,10 +28,10 @@ from audit.reports.anomalies import (
 from audit.reports.usage_stats import GrantNames, Usage
 from contracts.calendars import DAY_MS, DEFAULT_CALENDAR, Calendar, WorkingDays
 from contracts.grants import GrantEvent
-from contracts.inquiries import QuestionAsk, QuestionState
+from contracts.inquiries import InquiryOpen, InquiryState
 
 LINE = GrantNames("ab" * 32, "housing", "registry", "registry/residents")
-DAYS = WorkingDays.of(DEFAULT_CALENDAR)
+DAYS = WorkingDays.from_calendar(DEFAULT_CALENDAR)
 NOW = 20_000 * 24 + 15
 """The newest hour: 15:00 UTC on Friday, 4 October 2024."""
 
@@ -102,7 +102,7 @@ def test_reads_outside_office_hours_stand_out_where_they_are_rare() -> None:
 
 
 def test_a_holiday_of_the_calendar_is_outside_office_hours() -> None:
-    holiday = WorkingDays.of(Calendar("2024", "+00:00", (6, 7), ("2024-10-04",), ()))
+    holiday = WorkingDays.from_calendar(Calendar("2024", "+00:00", (6, 7), ("2024-10-04",), ()))
     assert holiday.is_working(NOW // 24) is False
     (alert,) = found(grant(weekly(NOW, 4)), holiday)
     assert alert.topic == "office-hours"
@@ -110,7 +110,7 @@ def test_a_holiday_of_the_calendar_is_outside_office_hours() -> None:
 
 def test_local_hours_count() -> None:
     """Three in the afternoon in UTC is eleven at night in Shenzhen."""
-    shenzhen = WorkingDays.of(Calendar("Shenzhen", "+08:00", (6, 7), (), ()))
+    shenzhen = WorkingDays.from_calendar(Calendar("Shenzhen", "+08:00", (6, 7), (), ()))
     (alert,) = found(grant(weekly(NOW + 8, 1)), shenzhen)
     assert (alert.topic, alert.since_ms) == ("office-hours", NOW * HOUR_MS)
 
@@ -190,7 +190,7 @@ def test_a_question_is_about_what_began_before_it() -> None:
 def test_one_question_without_a_grant_is_about_all_that_a_department_can_explain() -> None:
     alert = Alert("rate", LINE, NOW_MS, 600)
     known = asked_by("audit")
-    general = replace_struct(known, asked=replace_struct(known.asked, grant_id=None))
+    general = replace_struct(known, body=replace_struct(known.body, grant_id=None))
     other = alert._replace(line=LINE._replace(grant_id="cd" * 32))
     assert settles(alert, general)
     assert settles(other._replace(topic="people"), general)
@@ -211,10 +211,10 @@ def test_what_one_question_can_settle_is_together_and_the_largest_is_first() -> 
     ]
 
 
-def asked_by(department: str, asked: str = "housing") -> QuestionState:
+def asked_by(department: str, asked: str = "housing") -> InquiryState:
     """A question about an alert of `LINE`."""
-    body = QuestionAsk(asked, "rate", bytes.fromhex(LINE.grant_id), NOW_MS, "Why?")
-    return QuestionState(bytes(32), body, GrantEvent(7, NOW_MS + 5, department, "auditor"), None)
+    body = InquiryOpen(asked, "rate", bytes.fromhex(LINE.grant_id), NOW_MS, "Why?")
+    return InquiryState(bytes(32), body, GrantEvent(7, NOW_MS + 5, department, "auditor"), None)
 
 
 def test_nobody_takes_an_alert_from_others_by_asking_itself_or_a_friend() -> None:
@@ -227,7 +227,7 @@ def test_nobody_takes_an_alert_from_others_by_asking_itself_or_a_friend() -> Non
     assert not settles(nobody, asked_by("registry", "registry"))
 
 
-def settles(alert: Alert, question: QuestionState) -> bool:
+def settles(alert: Alert, question: InquiryState) -> bool:
     return not unasked([alert], [question], own="audit")
 
 

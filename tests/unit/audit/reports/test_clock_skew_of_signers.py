@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch, write_store
 
-from audit.evidence.statements import signatories_of
+from audit.evidence.statements import genesis_signatories
 from audit.reports.clock_skew import readings
 from cli.main import main
 from ledger import store_keys
@@ -40,7 +40,7 @@ def branch() -> Branch:
 
 
 def test_each_certified_block_is_read_beside_its_signers_clocks(branch: Branch) -> None:
-    found = list(readings(branch, signatories_of(branch.genesis.genesis)))
+    found = list(readings(branch, genesis_signatories(branch.genesis.genesis)))
     assert [each.apart_ms for each in found] == [-1_000, -3_600_000, -1_000]
     assert [each.furthest for each in found] == [("health", -1), ("housing", 1), ("tourism", 299)]
     assert list(readings(branch, {})) == [], "nobody answers for the signers"

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from support.forged_ledgers import write_store
 from support.sample_ledger import Network, make_network
 
-from audit.evidence.forks import leaves
+from audit.evidence.forks import iter_contiguous_leaves
 from audit.reports.graph import Cycle, as_graphml, cycles, providers, sharing_graph
 from audit.reports.heatmap_svg import _short, draw
 from audit.reports.lineage import Sharing
@@ -88,7 +88,7 @@ def test_a_revocation_stops_what_rests_on_the_grant(network: Network, sharing: S
         each.grant_id for each in stopped
     }
     codes = {(each.code, each.dataset, each.grant_id) for each in after.onward()}
-    assert ("origin-ended", TENANTS, ended.grants["housing"].hex()) in codes
+    assert ("origin-grant-invalid", TENANTS, ended.grants["housing"].hex()) in codes
 
 
 def test_a_leak_brings_out_what_was_published_and_received(sharing: Sharing) -> None:
@@ -191,7 +191,7 @@ class _Header:
 
 
 def bodies(network: Network) -> Iterator[tuple[_Header, object]]:
-    for data in leaves(network.branch):
+    for data in iter_contiguous_leaves(network.branch):
         if not isinstance(parse_any_leaf(data), BlockHeader):
             record = parse_leaf(data)
             kind = record.header.kind

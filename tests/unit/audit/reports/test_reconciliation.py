@@ -262,7 +262,7 @@ def lose_first_leaves(branch: Branch) -> None:
 
 def lose_all_leaves(branch: Branch) -> None:
     """As a new node that has copied a checked state, and has no block yet."""
-    branch.values[store_keys.JOINED_MARK] = branch.values[store_keys.TIP_MARK]
+    branch.values[store_keys.BACKFILL_MARK] = branch.values[store_keys.TIP_MARK]
     for key in [key for key in branch.values if key[:1] == store_keys.LEAF]:
         del branch.values[key]
 
@@ -405,7 +405,7 @@ def test_receipts_outside_the_hours_of_their_version_are_named() -> None:
 
 def test_no_hours_bind_the_receipts_of_data_that_is_carried_elsewhere() -> None:
     book, grants = Book(), Grants()
-    offer = DatasetOffer("table", "personal", "conditional", True, carried="elsewhere")
+    offer = DatasetOffer("table", "personal", "conditional", True, delivery="external")
     asked = book.record(
         "housing", "grant.request", asked_for(Hours(0, 1, "+00:00"), rows_max=9), ()
     )

@@ -19,8 +19,8 @@ from cli.main import main
 from contracts import exchanges as forms
 from contracts.exchanges import commitment, subjects_root
 from contracts.grants import GrantAmend, GrantApprove
-from contracts.limits import stepped
-from contracts.subjects import SubjectsKey, tag_of, tag_proof
+from contracts.limits import round_up_count
+from contracts.subjects import SubjectsKey, tag_from_proof, tag_proof
 from ledger import store_keys
 from ledger.attachments import items_root
 from ledger.codec import encode
@@ -69,7 +69,7 @@ class Provider:
         blinding = number(value, "blinding")
         content = encode((("id_number", "name"), query.encode()))
         proofs = {each: tag_proof(TAG_KEY, self.book.grant, each) for each in people}
-        tags, count = [tag_of(proofs[each]) for each in people], stepped(len(people))
+        tags, count = [tag_from_proof(proofs[each]) for each in people], round_up_count(len(people))
         subjects_blinding = number(value, "subjects")
         receipt = msgspec.structs.replace(
             self.book.receipt(value),

@@ -9,12 +9,12 @@ from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset, grant_request, receipts
 
-from audit.sources.spill_store import ScratchFolder
+from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify import verifier
-from audit.verify.resume import MARK, ProgressRefused
-from audit.verify.segments import judge_at_once
-from audit.verify.trusted_checkpoint import MemoryDamaged, TrustedCheckpointStore
-from audit.verify.verifier import Report, Unreadable, Verifier
+from audit.verify.resume import PROGRESS_KEY, ProgressRefused
+from audit.verify.segments import verify_inline
+from audit.verify.trusted_checkpoint import CheckpointStoreCorrupt, TrustedCheckpointStore
+from audit.verify.verifier import Report, SourceUnreadable, Verifier
 from contracts.grants import GrantApprove
 from ledger import store_keys
 from ledger.types import LeafIndex
@@ -29,8 +29,8 @@ class BrokenOff(Exception):
 @pytest.fixture(autouse=True)
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
     """Progress is written after every fourth leaf at the latest."""
-    monkeypatch.setattr(verifier, "PROGRESS_LEAVES", 4)
-    monkeypatch.setattr("audit.verify.segment_reader.SEGMENT_LEAVES", 3)
+    monkeypatch.setattr(verifier, "SAVE_INTERVAL_LEAVES", 4)
+    monkeypatch.setattr("audit.verify.segment_reader.SEGMENT_LEAVES_MAX", 3)
 
 
 @pytest.fixture(scope="module")
@@ -63,20 +63,20 @@ def folder(tmp_path: Path, branch: Branch) -> Path:
         if done >= 15:
             raise BrokenOff
 
-    with ScratchFolder(kept) as scratch, pytest.raises(BrokenOff):
+    with LevelDbScratchStore(kept) as scratch, pytest.raises(BrokenOff):
         Verifier(
             branch.genesis,
             branch,
             scratch=scratch,
             secret=SECRET,
-            judge=judge_at_once,
+            submit=verify_inline,
             progress=break_off,
         ).run()
     return kept
 
 
 def continued(folder: Path, branch: Branch, secret: bytes = SECRET) -> Report:
-    with ScratchFolder(folder) as scratch:
+    with LevelDbScratchStore(folder) as scratch:
         return Verifier(branch.genesis, branch, scratch=scratch, secret=secret).run()
 
 
@@ -84,7 +84,7 @@ def test_an_audit_goes_on_where_it_was_broken_off_and_says_the_same(
     folder: Path, branch: Branch
 ) -> None:
     report = continued(folder, branch)
-    assert report.holds, report.findings
+    assert report.is_valid, report.findings
     assert 5 <= report.resumed_height <= 7
     report.resumed_height = 0
     assert report == Verifier(branch.genesis, branch).run()
@@ -100,11 +100,11 @@ def test_what_comes_after_the_progress_is_judged(folder: Path, branch: Branch) -
 
 
 def test_a_ledger_that_grew_meanwhile_is_continued(folder: Path, branch: Branch) -> None:
-    assert continued(folder, branch).holds
+    assert continued(folder, branch).is_valid
     branch.block(dataset(branch.consortium, "housing", "later"))
     branch.certify(("health",))
     report = continued(folder, branch)
-    assert report.holds
+    assert report.is_valid
     assert report.height == branch.replay.tip.height
     assert report.certified == branch.checkpoint
 
@@ -113,7 +113,7 @@ def test_a_store_that_was_changed_after_its_audit_is_read_again(
     folder: Path, branch: Branch
 ) -> None:
     """The first audit was continued itself, and left its progress in the folder until its end."""
-    assert continued(folder, branch).holds
+    assert continued(folder, branch).is_valid
     first = store_keys.leaf_key(LeafIndex(0))
     branch.values[first] = branch.values[first][:-1] + bytes([branch.values[first][-1] ^ 1])
     report = continued(folder, branch)
@@ -125,24 +125,24 @@ def test_an_export_that_lacked_fresh_items_holds_once_it_has_them(
     made: Branch, tmp_path: Path
 ) -> None:
     lacking, whole = made.copy(), made.copy()
-    lacking.whole = whole.whole = False
-    for key, value in whole.scan(store_keys.LEAF, store_keys.after(store_keys.LEAF)):
+    lacking.is_full_store = whole.is_full_store = False
+    for key, value in whole.scan(store_keys.LEAF, store_keys.prefix_end(store_keys.LEAF)):
         if b"exchange.receipts" in value:
             del lacking.values[store_keys.ATTACHED + key[1:]]
     report = continued(tmp_path / "kept", lacking)
     assert [finding.code for finding in report.findings] == ["key-missing"]
     report = continued(tmp_path / "kept", whole)
-    assert report.holds, report.findings
+    assert report.is_valid, report.findings
 
 
 def tampered(folder: Path, prefix: bytes) -> None:
-    with ScratchFolder(folder) as scratch:
+    with LevelDbScratchStore(folder) as scratch:
         key, value = next(scratch.scan(prefix, bytes([prefix[0] + 1])))
         scratch.write({key: value[:-1] + bytes([value[-1] ^ 1])})
 
 
 @pytest.mark.parametrize(
-    "prefix", [MARK, store_keys.STATE_VALUE, store_keys.NONCE, store_keys.BLOCK]
+    "prefix", [PROGRESS_KEY, store_keys.STATE_VALUE, store_keys.NONCE, store_keys.BLOCK]
 )
 def test_a_progress_that_was_changed_is_refused(
     prefix: bytes, folder: Path, branch: Branch
@@ -154,7 +154,7 @@ def test_a_progress_that_was_changed_is_refused(
 
 def test_pages_that_were_changed_are_made_again(folder: Path, branch: Branch) -> None:
     tampered(folder, store_keys.STATE_PAGE)
-    assert continued(folder, branch).holds
+    assert continued(folder, branch).is_valid
 
 
 def test_another_auditors_progress_is_refused(folder: Path, branch: Branch) -> None:
@@ -182,18 +182,18 @@ def test_what_was_found_is_found_again(folder: Path, branch: Branch, tmp_path: P
 
 def test_no_folder_of_another_kind_is_written_to(tmp_path: Path) -> None:
     (tmp_path / "precious").write_text("data")
-    with pytest.raises(Unreadable, match="neither empty nor"):
-        ScratchFolder(tmp_path)
+    with pytest.raises(SourceUnreadable, match="neither empty nor"):
+        LevelDbScratchStore(tmp_path)
     assert [path.name for path in tmp_path.iterdir()] == ["precious"]
 
 
 def test_the_secret_is_drawn_once_and_is_the_owners_alone(tmp_path: Path) -> None:
     memory = TrustedCheckpointStore(tmp_path / "memory")
-    secret = memory.secret()
+    secret = memory.get_secret()
     assert len(secret) == 32
-    assert TrustedCheckpointStore(tmp_path / "memory").secret() == secret
+    assert TrustedCheckpointStore(tmp_path / "memory").get_secret() == secret
     path = tmp_path / "memory" / "progress.key"
     assert path.stat().st_mode & 0o777 == 0o600
     path.write_bytes(b"short")
-    with pytest.raises(MemoryDamaged, match="5 bytes"):
-        memory.secret()
+    with pytest.raises(CheckpointStoreCorrupt, match="5 bytes"):
+        memory.get_secret()

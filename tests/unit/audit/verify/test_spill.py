@@ -8,10 +8,10 @@ from support.factories import START_MS, Consortium
 from support.forged_ledgers import Branch
 from support.leveldb_ledger import dataset, grant_request, receipts
 
-from audit.sources.spill_store import ScratchFolder
+from audit.sources.spill_store import LevelDbScratchStore
 from audit.verify import spill
-from audit.verify.spill import Nonces, ScratchTable
-from audit.verify.verifier import Unreadable, Verifier
+from audit.verify.spill import NonceTracker, ScratchTable
+from audit.verify.verifier import SourceUnreadable, Verifier
 from contracts.grants import GrantApprove
 
 
@@ -57,7 +57,7 @@ def test_a_table_gives_back_what_was_put_wherever_it_lies() -> None:
         assert {key: table.get(key) for key in expected} == expected
         assert dict(table.items()) == expected
         if table.is_full:
-            store.write(table.unsaved())
+            store.write(table.take_unsaved())
     assert store.writes > 5
     assert table.get(b"absent") is None
 
@@ -65,18 +65,18 @@ def test_a_table_gives_back_what_was_put_wherever_it_lies() -> None:
 @pytest.mark.usefixtures("tight")
 def test_a_nonce_that_comes_again_is_seen_at_once_or_in_the_end() -> None:
     store = Memory()
-    nonces = Nonces(store, b"n")
+    nonces = NonceTracker(store, b"n")
     for index in range(23):
         nonce = bytes(15) + bytes([index % 19])
-        if nonces.seen(bytes(32), nonce):
+        if nonces.contains(bytes(32), nonce):
             raise AssertionError("it lies in an older run")
         nonces.add(bytes(32), nonce, index)
         if nonces.is_full:
-            store.write(nonces.unsaved())
+            store.write(nonces.take_unsaved())
     assert len(nonces.runs) == 5
-    assert sorted(nonces.repeated()) == [19, 20, 21, 22]
-    assert nonces.seen(bytes(32), bytes(15) + bytes([3]))
-    assert not nonces.seen(bytes([1]) * 32, bytes(15) + bytes([3]))
+    assert sorted(nonces.find_reused()) == [19, 20, 21, 22]
+    assert nonces.contains(bytes(32), bytes(15) + bytes([3]))
+    assert not nonces.contains(bytes([1]) * 32, bytes(15) + bytes([3]))
 
 
 @pytest.mark.usefixtures("tight")
@@ -92,16 +92,16 @@ def test_a_ledger_is_judged_alike_with_almost_nothing_in_memory(tmp_path: Path) 
     for start in range(10):
         branch.block(receipts(consortium, "health", asked.record_id, range(start, start + 1)))
     branch.certify(("health",))
-    with ScratchFolder(tmp_path / "scratch") as scratch:
+    with LevelDbScratchStore(tmp_path / "scratch") as scratch:
         report = Verifier(branch.genesis, branch, scratch=scratch).run()
         assert any(scratch.scan(b"n", b"o"))
     assert report == Verifier(branch.genesis, branch).run()
-    assert report.holds
+    assert report.is_valid
 
 
 def test_a_temporary_scratch_store_leaves_nothing_behind(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
-    with ScratchFolder() as scratch:
+    with LevelDbScratchStore() as scratch:
         scratch.write({b"k": b"v"})
         assert scratch.get(b"k") == b"v"
         assert list(tmp_path.iterdir())
@@ -110,8 +110,8 @@ def test_a_temporary_scratch_store_leaves_nothing_behind(tmp_path: Path, monkeyp
 
 def test_a_folder_that_cannot_be_one_is_said(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(Unreadable, match="scratch"):
-        ScratchFolder(tmp_path / "file")
+    with pytest.raises(SourceUnreadable, match="scratch"):
+        LevelDbScratchStore(tmp_path / "file")
 
 
 def test_records_without_end_are_not_gathered_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,7 +121,7 @@ def test_records_without_end_are_not_gathered_without_end(monkeypatch: pytest.Mo
         records = [dataset(consortium, "health", f"table-{number}-{at}") for at in range(4)]
         branch.block(*records)
     branch.certify(("health",))
-    assert Verifier(branch.genesis, branch).run().holds
+    assert Verifier(branch.genesis, branch).run().is_valid
     monkeypatch.setattr("audit.verify.verifier.ENTRY_RECORDS_MAX", 3)
     [finding] = Verifier(branch.genesis, branch).run().findings
-    assert (finding.code, finding.place) == ("incomplete-block", "leaf 0")
+    assert (finding.code, finding.location) == ("incomplete-block", "leaf 0")

@@ -10,8 +10,8 @@ from support.leveldb_ledger import record_ledger
 
 from audit.sources import leveldb
 from audit.verify.findings import FINDINGS
-from audit.verify.trusted_checkpoint import MemoryDamaged, TrustedCheckpointStore
-from audit.verify.verifier import Level, Report, Unreadable, Verifier
+from audit.verify.trusted_checkpoint import CheckpointStoreCorrupt, TrustedCheckpointStore
+from audit.verify.verifier import Level, Report, SourceUnreadable, Verifier
 from ledger import store_keys
 from ledger.blocks import parse_block_header
 from ledger.checkpoints import Checkpoint, parse_certificate
@@ -23,7 +23,7 @@ from ledger.types import Height, LeafIndex
 class Memory:
     """A whole store in memory, to be tampered with by whoever can fix every checksum."""
 
-    whole = True
+    is_full_store = True
 
     def __init__(self, values: dict[bytes, bytes]) -> None:
         self.values = values
@@ -37,7 +37,7 @@ class Memory:
             if start <= key < stop:
                 yield key, self.values[key]
 
-    def damage(self) -> Iterable[tuple[str, str]]:
+    def find_corruption(self) -> Iterable[tuple[str, str]]:
         return self.damages
 
 
@@ -60,7 +60,7 @@ def genesis(recorded: tuple[dict[bytes, bytes], Consortium]) -> GenesisFile:
 
 
 def audited(store: Memory, genesis: GenesisFile, seen: Checkpoint | None = None) -> Report:
-    return Verifier(genesis, store, remembered=seen).run()
+    return Verifier(genesis, store, trusted_checkpoint=seen).run()
 
 
 def flipped(value: bytes, place: int = -1) -> bytes:
@@ -177,13 +177,13 @@ def forge_certificate(store: Memory) -> None:
 
 
 def joined_by_state(store: Memory) -> None:
-    store.values[store_keys.JOINED_MARK] = store.values[store_keys.TIP_MARK]
+    store.values[store_keys.BACKFILL_MARK] = store.values[store_keys.TIP_MARK]
 
 
 CASES: dict[str, tuple[Callable[[Memory], None], set[str]]] = {
-    "another genesis": (set_value(store_keys.GENESIS_MARK, b"x"), {"other-ledger"}),
-    "no ledger at all": (remove(store_keys.GENESIS_MARK), {"other-ledger"}),
-    "a file's checksum": (add_damage, {"file-damaged"}),
+    "another genesis": (set_value(store_keys.GENESIS_MARK, b"x"), {"ledger-mismatch"}),
+    "no ledger at all": (remove(store_keys.GENESIS_MARK), {"ledger-mismatch"}),
+    "a file's checksum": (add_damage, {"file-corrupt"}),
     "older blocks that are still to come": (joined_by_state, {"blocks-missing"}),
     "a leaf's bytes": (set_value(LEAF_1, b"\x93\x01"), {"malformed-leaf"}),
     "a record's signature": (change(LEAF_1), {"bad-signature"}),
@@ -194,26 +194,26 @@ CASES: dict[str, tuple[Callable[[Memory], None], set[str]]] = {
     "a block cut off": (drop_last_block, {"incomplete-block"}),
     "a document": (change(b"a"), {"attachment-mismatch"}),
     "fresh items gone": (remove_newest_items, {"key-missing"}),
-    "a state value": (change(b"vgrant/"), {"key-differs"}),
+    "a state value": (change(b"vgrant/"), {"value-mismatch"}),
     "a state value gone": (remove(b"vgrant/"), {"key-missing"}),
     "a state value more": (add(b"vgrant/x"), {"key-unexpected"}),
-    "the state's pages": (change_pages, {"key-differs"}),
-    "what a block changed": (change(b"s"), {"key-differs"}),
+    "the state's pages": (change_pages, {"value-mismatch"}),
+    "what a block changed": (change(b"s"), {"value-mismatch"}),
     "what no block changed": (add(store_keys.changed_key(Height(2**40))), {"key-unexpected"}),
     "what a block changed, gone": (
         remove_newest_changes,
-        {"key-unexpected", "key-differs", "key-missing"},
+        {"key-unexpected", "value-mismatch", "key-missing"},
     ),
-    "a block's place": (change(b"b"), {"key-differs"}),
+    "a block's place": (change(b"b"), {"value-mismatch"}),
     "a block's place more": (add(store_keys.block_key(Height(10**6))), {"key-unexpected"}),
-    "a record's place": (change(b"r"), {"key-differs"}),
+    "a record's place": (change(b"r"), {"value-mismatch"}),
     "a record's place gone": (remove(b"r"), {"key-missing"}),
     "a nonce more": (add(b"n" + bytes(48)), {"key-unexpected"}),
-    "a tile": (change(b"t"), {"key-differs"}),
-    "a list item": (change(b"i"), {"key-differs"}),
-    "a document's place": (change(b"d"), {"key-differs"}),
+    "a tile": (change(b"t"), {"value-mismatch"}),
+    "a list item": (change(b"i"), {"value-mismatch"}),
+    "a document's place": (change(b"d"), {"value-mismatch"}),
     "an unknown kind of key": (add(b"zz"), {"key-unexpected"}),
-    "the tip": (change(store_keys.TIP_MARK), {"mark-invalid"}),
+    "the tip": (change(store_keys.TIP_MARK), {"metadata-invalid"}),
     "a Raft entry": (change(b"e"), {"entry-invalid"}),
     "a Raft entry gone": (remove(b"e"), {"entry-invalid"}),
     "a Raft entry unreadable": (
@@ -225,19 +225,19 @@ CASES: dict[str, tuple[Callable[[Memory], None], set[str]]] = {
     "a certificate forged": (forge_certificate, {"certificate-invalid", "certificate-missing"}),
     "an own signature": (
         set_value(store_keys.own_signature_key(Height(2)), encode((2, 9, bytes(32), 1, bytes(64)))),
-        {"mark-invalid"},
+        {"metadata-invalid"},
     ),
     "an own signature unreadable": (
         set_value(store_keys.own_signature_key(Height(2)), b"\xc1"),
-        {"mark-invalid"},
+        {"metadata-invalid"},
     ),
 }
 
 
 def test_an_untouched_store_holds(store: Memory, genesis: GenesisFile) -> None:
     report = audited(store, genesis)
-    assert report.findings == [] and report.holds
-    assert set(report.steps) >= {"genesis", "leaves", "blocks", "contracts", "store", "agreement"}
+    assert report.findings == [] and report.is_valid
+    assert set(report.steps) >= {"genesis", "leaves", "blocks", "contracts", "store", "raft-log"}
 
 
 @pytest.mark.parametrize("name", CASES)
@@ -248,7 +248,7 @@ def test_what_was_done_is_found_and_named(name: str, store: Memory, genesis: Gen
     found = {finding.code for finding in report.findings}
     assert codes <= found, report.findings
     assert report.findings[0].code in codes
-    assert all(finding.place and finding.explanation.remedy for finding in report.findings)
+    assert all(finding.location and finding.explanation.remedy for finding in report.findings)
 
 
 def test_each_level_checks_what_it_says_and_no_more(store: Memory, genesis: GenesisFile) -> None:
@@ -270,7 +270,7 @@ def test_each_level_checks_what_it_says_and_no_more(store: Memory, genesis: Gene
     assert found("structure") == set() and "attachment-mismatch" in found("signatures")
     store.values = dict(kept)
     change(b"vgrant/")(store)
-    assert found("signatures") == set() and "key-differs" in found("full")
+    assert found("signatures") == set() and "value-mismatch" in found("full")
     store.values = dict(kept)
     change(LEAF_1)(store)
     assert "bad-signature" in found("signatures") and "broken-link" in found("structure")
@@ -297,7 +297,7 @@ def test_a_genesis_without_a_founder_is_no_trust(store: Memory, genesis: Genesis
 
 def test_the_last_checkpoint_seen_has_to_be_continued(store: Memory, genesis: GenesisFile) -> None:
     seen = audited(store, genesis).certified
-    assert seen is not None and audited(store, genesis, seen).holds
+    assert seen is not None and audited(store, genesis, seen).is_valid
     later = Checkpoint(seen.ledger_id, seen.height + 5, seen.tree_size + 9, seen.root)
     assert [f.code for f in audited(store, genesis, later).findings] == ["ledger-shorter"]
     other = Checkpoint(seen.ledger_id, seen.height, seen.tree_size, bytes(32))
@@ -305,14 +305,14 @@ def test_the_last_checkpoint_seen_has_to_be_continued(store: Memory, genesis: Ge
 
 
 def test_a_source_that_fails_says_what_to_do_now() -> None:
-    assert Unreadable("the disk is gone").remedy == Unreadable.remedy
-    assert Unreadable("the disk is gone", "Mend it.").remedy == "Mend it."
+    assert SourceUnreadable("the disk is gone").remedy == SourceUnreadable.remedy
+    assert SourceUnreadable("the disk is gone", "Mend it.").remedy == "Mend it."
 
 
 def test_a_source_that_fails_is_a_finding(store: Memory, genesis: GenesisFile) -> None:
     class Failing(Memory):
         def get(self, key: bytes) -> bytes | None:
-            raise Unreadable("the disk is gone")
+            raise SourceUnreadable("the disk is gone")
 
     report = audited(Failing(store.values), genesis)
     assert [f.code for f in report.findings] == ["store-unreadable"]
@@ -322,16 +322,16 @@ def test_every_finding_is_provoked_by_some_case() -> None:
     provoked = {code for _, codes in CASES.values() for code in codes}
     provoked |= {"genesis-invalid", "ledger-shorter", "ledger-forked", "store-unreadable"}
     provoked |= {"voter-change-uncertified"}  # in test_verify_voter_changes
-    provoked |= {"ledger-continued"}  # in test_audit_verify
+    provoked |= {"ledger-superseded"}  # in test_audit_verify
     assert set(FINDINGS) == provoked
 
 
 def test_memory_only_goes_forward_and_says_when_it_is_damaged(tmp_path: Path) -> None:
     memory = TrustedCheckpointStore(tmp_path)
-    assert memory.recall(bytes(32)) is None
-    memory.remember(Checkpoint(bytes(32), 5, 9, b"r" * 32))
-    memory.remember(Checkpoint(bytes(32), 4, 8, b"s" * 32))
-    assert memory.recall(bytes(32)) == Checkpoint(bytes(32), 5, 9, b"r" * 32)
+    assert memory.load(bytes(32)) is None
+    memory.save(Checkpoint(bytes(32), 5, 9, b"r" * 32))
+    memory.save(Checkpoint(bytes(32), 4, 8, b"s" * 32))
+    assert memory.load(bytes(32)) == Checkpoint(bytes(32), 5, 9, b"r" * 32)
     next(tmp_path.iterdir()).write_text("{")
-    with pytest.raises(MemoryDamaged):
-        memory.recall(bytes(32))
+    with pytest.raises(CheckpointStoreCorrupt):
+        memory.load(bytes(32))

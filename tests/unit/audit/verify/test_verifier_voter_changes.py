@@ -135,7 +135,7 @@ def test_a_certificate_without_the_majorities_its_block_needs_is_found(
 ) -> None:
     report = audited(certified(**changes))
     [height] = [int(name[1:]) for name in changes]
-    assert (report.findings[0].code, report.findings[0].place) == (
+    assert (report.findings[0].code, report.findings[0].location) == (
         "certificate-invalid",
         f"certificate {height}",
     )
@@ -145,7 +145,7 @@ def test_a_certificate_without_the_majorities_its_block_needs_is_found(
 def test_nothing_counts_after_a_change_of_voters_without_a_certificate(height: int) -> None:
     report = audited(certified(**{f"h{height}": None}))
     assert codes(report) == ["voter-change-uncertified"]
-    assert report.findings[0].place == f"block {height}"
+    assert report.findings[0].location == f"block {height}"
     assert report.certified is not None
     assert report.certified.height == height - 1
 
@@ -167,10 +167,10 @@ def test_a_ledger_that_was_continued_needs_a_certificate_for_each_change(
 ) -> None:
     """The last certificate is in the new genesis, and perhaps not in the store."""
     branch = certified(**{f"h{each}": None for each in range(height, END)})
-    branch.whole = False
+    branch.is_full_store = False
     last = parse_certificate(branch.values.pop(store_keys.certificate_key(Height(END))))
     report = Verifier(continuation(branch, last), branch).run()
-    places = [each.place for each in report.findings if each.code == "voter-change-uncertified"]
+    places = [each.location for each in report.findings if each.code == "voter-change-uncertified"]
     assert places == ([f"block {height}"] if found else [])
 
 
@@ -232,8 +232,8 @@ def test_a_header_that_hides_a_step_of_its_entry_is_found() -> None:
     respelled(branch, VoterSets(OLD))
     report = audited(branch)
     [finding] = [each for each in report.findings if each.code == "entry-invalid"]
-    assert finding.place == f"Raft entry {ENTERED}"
-    assert "changed the voters in another way" in finding.detail
+    assert finding.location == f"Raft entry {ENTERED}"
+    assert "applied a different voter change" in finding.detail
 
 
 def test_a_step_that_was_not_due_has_no_effect_and_is_no_finding() -> None:
@@ -299,11 +299,11 @@ def test_a_log_that_was_trimmed_holds_from_where_it_begins() -> None:
     branch.values[store_keys.FIRST_ENTRY_MARK] = encode((LEFT, 1, digest))
     report = audited(branch)
     assert report.findings == []
-    assert report.steps["agreement"] == "1 entries as their leaders signed them, from 8 on"
+    assert report.steps["raft-log"] == "1 entries signed by their leaders, starting at index 8"
     branch.values[store_keys.FIRST_ENTRY_MARK] = encode((LEFT, 1, bytes(32)))
-    assert codes(audited(branch)) == ["mark-invalid", "entry-invalid"]
+    assert codes(audited(branch)) == ["metadata-invalid", "entry-invalid"]
     branch.values[store_keys.FIRST_ENTRY_MARK] = b"words"
-    assert codes(audited(branch))[0] == "mark-invalid"
+    assert codes(audited(branch))[0] == "metadata-invalid"
 
 
 def test_a_kept_certificate_reads_back_with_its_signers() -> None:

@@ -16,10 +16,10 @@ from support.leveldb_ledger import dataset, grant_request, receipts
 from support.requirements import needs_package
 
 from audit.verify import workers
-from audit.verify.segment_reader import SEGMENT_BYTES_MAX, judged_segments
-from audit.verify.segments import Judge, judge_at_once
+from audit.verify.segment_reader import SEGMENT_BYTES_MAX, verify_segments
+from audit.verify.segments import SegmentSubmitter, verify_inline
 from audit.verify.verifier import Report, Verifier
-from audit.verify.workers import Cores, DaskCluster, WorkersUnavailable
+from audit.verify.workers import DaskCluster, LocalWorkerPool, WorkersUnavailable
 from contracts.exchanges import ReceiptLine, Receipts
 from contracts.grants import GrantApprove
 from ledger import store_keys
@@ -59,39 +59,39 @@ def forged(branch: Branch) -> Branch:
     return other
 
 
-def audited(branch: Branch, judge: Judge) -> Report:
-    return Verifier(branch.genesis, branch, judge=judge).run()
+def audited(branch: Branch, judge: SegmentSubmitter) -> Report:
+    return Verifier(branch.genesis, branch, submit=judge).run()
 
 
 @pytest.fixture
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     """Segments of three leaves, all judged in other processes."""
-    monkeypatch.setattr("audit.verify.segment_reader.SEGMENT_LEAVES", 3)
-    monkeypatch.setattr(workers, "SEGMENTS_ALONE", 0)
+    monkeypatch.setattr("audit.verify.segment_reader.SEGMENT_LEAVES_MAX", 3)
+    monkeypatch.setattr(workers, "INLINE_SEGMENTS", 0)
 
 
 @pytest.mark.usefixtures("small")
 def test_processes_find_what_one_function_finds(branch: Branch) -> None:
     bad = forged(branch)
-    with Cores(2) as judge:
-        assert audited(branch, judge).holds
+    with LocalWorkerPool(2) as judge:
+        assert audited(branch, judge).is_valid
         found = audited(bad, judge)
         assert 1 <= len(multiprocessing.active_children()) <= 2
-    assert found == audited(bad, judge_at_once)
+    assert found == audited(bad, verify_inline)
     assert [finding.code for finding in found.findings] == ["bad-signature", "wrong-block"]
 
 
 def test_the_garbage_collector_looks_as_often_afterwards_as_before() -> None:
     before = gc.get_threshold()
-    with Cores(1):
-        assert gc.get_threshold() == (workers.GARBAGE_ALLOCATIONS, *before[1:])
+    with LocalWorkerPool(1):
+        assert gc.get_threshold() == (workers.GC_THRESHOLD, *before[1:])
     assert gc.get_threshold() == before
 
 
 @pytest.mark.usefixtures("small")
 def test_a_process_that_ends_is_said(branch: Branch) -> None:
-    with Cores(1) as judge:
-        judge(next(segment for segment, _ in judged_segments(branch, judge_at_once)))()
+    with LocalWorkerPool(1) as judge:
+        judge(next(segment for segment, _ in verify_segments(branch, verify_inline)))()
         [worker] = multiprocessing.active_children()
         worker.kill()
         with pytest.raises(WorkersUnavailable, match="a worker process terminated"):
@@ -134,13 +134,13 @@ def test_a_dask_cluster_finds_what_one_function_finds(
         ) as cluster,
         DaskCluster(cluster.scheduler_address) as judge,
     ):
-        assert audited(branch, judge).holds
-        assert audited(bad, judge) == audited(bad, judge_at_once)
-        monkeypatch.setattr(workers, "CLUSTER_PAUSE_S", 0.1)
+        assert audited(branch, judge).is_valid
+        assert audited(bad, judge) == audited(bad, verify_inline)
+        monkeypatch.setattr(workers, "CLUSTER_POLL_INTERVAL_S", 0.1)
         monkeypatch.setattr(workers, "CLUSTER_TIMEOUT_S", 0.3)
         cluster.scale(0)
         with pytest.raises(
-            WorkersUnavailable, match=r"no worker of the Dask cluster at .* is left"
+            WorkersUnavailable, match=r"the Dask cluster at .* has no workers left"
         ):
             audited(branch, judge)
         with pytest.raises(WorkersUnavailable, match="has no worker"):
@@ -148,8 +148,8 @@ def test_a_dask_cluster_finds_what_one_function_finds(
 
 
 def test_a_small_ledger_starts_no_processes(branch: Branch) -> None:
-    with Cores(2) as judge:
-        assert audited(branch, judge).holds
+    with LocalWorkerPool(2) as judge:
+        assert audited(branch, judge).is_valid
         assert not multiprocessing.active_children()
 
 
@@ -164,7 +164,7 @@ def test_a_cluster_that_does_not_answer_is_said(monkeypatch: pytest.MonkeyPatch)
 
 def test_lacking_dask_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "distributed", None)
-    with pytest.raises(WorkersUnavailable, match="Dask is not installed here") as caught:
+    with pytest.raises(WorkersUnavailable, match="Dask is not installed") as caught:
         DaskCluster("tcp://127.0.0.1:9")
     assert "concordat-ledger[dask]" in caught.value.remedy
 
@@ -173,7 +173,7 @@ def test_a_segment_ends_where_it_holds_enough_bytes(branch: Branch) -> None:
     heavy = branch.copy()
     for index in range(14):
         heavy.values[store_keys.attached_key(LeafIndex(index))] = bytes(ATTACHED_BYTES_MAX)
-    sizes = [len(each.leaves) for each, _ in judged_segments(heavy, judge_at_once)]
+    sizes = [len(each.leaves) for each, _ in verify_segments(heavy, verify_inline)]
     assert sum(sizes) == branch.replay.tip.tree_size
     assert max(sizes[:-1]) * ATTACHED_BYTES_MAX <= SEGMENT_BYTES_MAX + ATTACHED_BYTES_MAX
 
@@ -192,7 +192,7 @@ def test_lines_of_several_grants_are_compared_with_their_items(branch: Branch) -
         other = Branch(consortium)
         other.values[store_keys.leaf_key(LeafIndex(0))] = record.leaf_bytes
         other.values[store_keys.attached_key(LeafIndex(0))] = data
-        [(_, judged)] = judged_segments(other, judge_at_once)
+        [(_, judged)] = verify_segments(other, verify_inline)
         assert [code for _, code, _ in judged.findings] == ([] if fault is None else [fault])
 
 
@@ -200,5 +200,5 @@ def test_cores_are_counted_where_the_system_tells_no_affinity_as_on_macos(
     monkeypatch: pytest.MonkeyPatch, branch: Branch
 ) -> None:
     monkeypatch.delattr(os, "sched_getaffinity", raising=False)
-    with Cores() as judge:
-        assert audited(branch, judge).holds
+    with LocalWorkerPool() as judge:
+        assert audited(branch, judge).is_valid

@@ -93,18 +93,18 @@ def told(done: Result, words: str, remedy: str, *, exit_code: int = 1) -> None:
 
 
 def test_files_that_are_no_proof_are_told_from_each_other(case: Case) -> None:
-    again = "It was damaged on its way or made by other software: ask for the file again."
+    again = "The file was corrupted in transit or written by other software. Request it again."
     told(case.audit("check", case.path("voters.json")), "it is a voter chain", "Give it with --vo")
     told(case.audit("check", case.genesis), "it is a genesis file", "Give it with --genesis")
     told(case.audit("check", case.truncated), "proof file: Input data was truncated", again)
     told(case.audit("check", case.empty), "proof file: Input data was truncated", again)
     proof = case.path("proof.json")
     told(case.audit("check", proof, "--voters", proof), "voter chain: Invalid enum", again)
-    told(case.audit("check", proof, genesis=proof), "genesis file: ", "It was damaged")
+    told(case.audit("check", proof, genesis=proof), "genesis file: ", "The file was corrupted")
     told(
         case.audit("check", proof, genesis=case.other_genesis),
-        "it is about another ledger than this genesis'",
-        "Give the genesis of the ledger that it is about; compare the fingerprint.",
+        "it is about a ledger that does not belong to this genesis file",
+        "Use that ledger's genesis file, and confirm its fingerprint.",
     )
 
 
@@ -177,7 +177,7 @@ def test_part_of_an_export_is_said_to_be_one_and_not_read_as_a_shorter_ledger(
     assert case.audit("export", case.data, "-o", str(part)).exit_code == 0
     bundle = next(path for path in (part / "tile" / "entries").rglob("*") if path.is_file())
     whole = bundle.read_bytes()
-    again = "Fetch the folder again"
+    again = "Download the export again"
     bundle.write_bytes(whole[: len(whole) // 2])
     told(reading(words, str(part), case), "it ends within entry", again)
     bundle.unlink()
@@ -196,22 +196,22 @@ def test_what_a_node_refuses_is_said_with_the_reason(
     told(
         reading(words, nobody, case),
         f"{nobody} cannot be reached",
-        "Is the node running, and the address right?",
+        "Check that the node is running",
         exit_code=3,
     )
-    told(reading(words, f"{node}/401", case), "status 401", "Give a token of this very node")
-    told(reading(words, f"{node}/403", case), "may not read the whole", "Ask for one of an auditor")
-    told(reading(words, f"{node}/404", case), "status 404", "Is this a node's URL?")
-    told(reading(words, f"{node}/503", case), "status 503", "See `/readyz` of the node")
+    told(reading(words, f"{node}/401", case), "status 401", "Pass a token that this node issued")
+    told(reading(words, f"{node}/403", case), "may not read the whole", "Ask the operator for an auditor token")
+    told(reading(words, f"{node}/404", case), "status 404", "Check that the URL is that of a node")
+    told(reading(words, f"{node}/503", case), "status 503", "Check the node's `/readyz`")
     told(reading(words, "http://[::", case), "Invalid port", "Write http://HOST:PORT")
 
 
 def test_a_node_without_a_token_and_a_tokens_file_that_is_missing_are_said(case: Case) -> None:
-    told(case.audit("verify", "http://127.0.0.1:1"), "asks for an auditor's token", "Give --token")
+    told(case.audit("verify", "http://127.0.0.1:1"), "requires an auditor token", "Pass --token")
     done = case.audit("verify", "http://127.0.0.1:1", "--token", f"@{case.path('none')}")
-    told(done, f"the token's file {case.path('none')} cannot be read", "Check the path.")
+    told(done, f"the token file {case.path('none')} cannot be read", "Check the path.")
     done = case.audit("verify", "http://127.0.0.1:1", "--token", f"@{case.genesis}")
-    told(done, f"the token's file {case.genesis} is no token", "Give the one word that")
+    told(done, f"the token file {case.genesis} is not a valid token", "Pass the token exactly as")
     assert "fingerprint" not in done.output
 
 
@@ -222,7 +222,7 @@ def test_another_ledgers_genesis_is_refused_by_every_command_that_trusts_one(cas
     for target in (case.data, public):
         done = case.audit("verify", target, "--forget", genesis=case.other_genesis)
         assert done.exit_code == 1 and done.output.count("FOUND") == 1
-        assert "FOUND other-ledger" in done.output and "evidence" not in done.output
+        assert "FOUND ledger-mismatch" in done.output and "evidence" not in done.output
         for words in (
             ["ask", "unused", target],
             ["blame", target],
@@ -236,7 +236,7 @@ def test_another_ledgers_genesis_is_refused_by_every_command_that_trusts_one(cas
             ["tables", target, "-o", "never"],
         ):
             done = case.audit(*words, genesis=case.other_genesis)
-            told(done, "is another ledger than this genesis'", "Give the genesis of that ledger")
+            told(done, "contains a ledger that does not belong to this genesis file", "Use that ledger's genesis file")
 
 
 def test_a_folder_that_nobody_may_read_is_said_to_be_so(case: Case, tmp_path: Path) -> None:
@@ -252,7 +252,7 @@ def test_a_folder_that_nobody_may_read_is_said_to_be_so(case: Case, tmp_path: Pa
         if root:
             os.seteuid(0)
         closed.chmod(0o700)
-    told(done, "Permission denied", "Check the path, who may read and write there")
+    told(done, "Permission denied", "Check the path, its permissions")
 
 
 def test_a_full_disk_is_said_and_leaves_no_part_of_a_file(case: Case, tmp_path: Path) -> None:

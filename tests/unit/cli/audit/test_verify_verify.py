@@ -24,7 +24,7 @@ from audit.sources.leveldb_files import check_files
 from audit.sources.live import LiveSource
 from audit.verify import verifier
 from audit.verify.trusted_checkpoint import TrustedCheckpointStore
-from audit.verify.verifier import Unreadable
+from audit.verify.verifier import SourceUnreadable
 from cli.main import main
 from ledger import store_keys
 from ledger.checkpoints import Checkpoint, Cosignature, to_note
@@ -36,7 +36,7 @@ from ledger.types import LeafIndex
 @pytest.fixture
 def branch(monkeypatch: pytest.MonkeyPatch) -> Branch:
     """Fourteen leaves; progress is written after every fourth at the latest."""
-    monkeypatch.setattr(verifier, "PROGRESS_LEAVES", 4)
+    monkeypatch.setattr(verifier, "SAVE_INTERVAL_LEAVES", 4)
     consortium = Consortium(("health", "housing"), voter_count=1)
     made = Branch(consortium)
     for number in range(7):
@@ -69,7 +69,7 @@ def test_the_same_command_continues_and_says_from_where(branch: Branch, tmp_path
     assert "resumed     after block 6" in said and "holds from block 7 on" in said
     foreign = run(branch, data, tmp_path, "another's")
     assert foreign.exit_code == 1
-    assert "has not sealed the progress" in foreign.output
+    assert "belongs to a different auditor" in foreign.output
 
 
 KILLED = """
@@ -126,7 +126,7 @@ def test_a_command_that_is_asked_to_end_removes_its_copies(branch: Branch, tmp_p
     copies = tmp_path / "copies"
     copies.mkdir()
     words = ["audit", "verify", data, "--genesis", str(tmp_path / "genesis.json"), "--forget"]
-    settings = os.environ | {"TMPDIR": str(copies), "CONCORDAT_AUDIT_MEMORY": str(tmp_path)}
+    settings = os.environ | {"TMPDIR": str(copies), "CONCORDAT_AUDIT_STATE_DIR": str(tmp_path)}
     ended = subprocess.run([sys.executable, "-c", ENDED, *words], env=settings, check=False)
     assert ended.returncode == 128 + signal.SIGTERM
     assert not list(copies.iterdir())
@@ -139,13 +139,15 @@ def test_a_copy_from_before_a_continuation_is_not_taken_for_the_present_ledger(
     newest = continuation(branch, branch.certify(("health",)))
     genesis.write_bytes(newest.to_json())
     seen = Checkpoint(newest.ledger_id, 9, 20, bytes(32))
-    TrustedCheckpointStore(tmp_path / "other").remember(seen)
-    for command, code in (("verify", "FOUND ledger-continued"), ("policies", "does not hold")):
+    TrustedCheckpointStore(tmp_path / "other").save(seen)
+    for command, code in (("verify", "FOUND ledger-superseded"), ("policies", "does not hold")):
         words = ["audit", command, data, "--genesis", str(genesis)]
-        done = CliRunner().invoke(main, words, env={"CONCORDAT_AUDIT_MEMORY": str(tmp_path / "no")})
+        done = CliRunner().invoke(
+            main, words, env={"CONCORDAT_AUDIT_STATE_DIR": str(tmp_path / "no")}
+        )
         assert done.exit_code == 0, done.output
         done = CliRunner().invoke(
-            main, words, env={"CONCORDAT_AUDIT_MEMORY": str(tmp_path / "other")}
+            main, words, env={"CONCORDAT_AUDIT_STATE_DIR": str(tmp_path / "other")}
         )
         assert done.exit_code == 1 and code in done.output, done.output
 
@@ -156,9 +158,11 @@ def test_questions_to_an_older_copy_of_a_ledger_are_answered(
     data, genesis = str(write_store(branch, tmp_path / "data")), tmp_path / "genesis.json"
     genesis.write_bytes(branch.genesis.to_json())
     seen = Checkpoint(branch.genesis.ledger_id, 10**6, 10**7, bytes(32))
-    TrustedCheckpointStore(tmp_path / "seen").remember(seen)
+    TrustedCheckpointStore(tmp_path / "seen").save(seen)
     words = ["audit", "policies", data, "--genesis", str(genesis)]
-    done = CliRunner().invoke(main, words, env={"CONCORDAT_AUDIT_MEMORY": str(tmp_path / "seen")})
+    done = CliRunner().invoke(
+        main, words, env={"CONCORDAT_AUDIT_STATE_DIR": str(tmp_path / "seen")}
+    )
     assert done.exit_code == 0, done.output
 
 
@@ -250,10 +254,10 @@ def test_a_node_cannot_fill_the_memory_or_the_disk(
 ) -> None:
     url, _ = node
     monkeypatch.setattr(live, "PAGE_BYTES_MAX", 100)
-    with pytest.raises(Unreadable, match="more than 100 bytes at once"):
+    with pytest.raises(SourceUnreadable, match="exceeds 100 bytes"):
         LiveSource(url, "cct_x")
     monkeypatch.setattr(live, "PAGE_BYTES_MAX", 1 << 62)
-    with pytest.raises(Unreadable, match="fills the disk"):
+    with pytest.raises(SourceUnreadable, match="not enough disk space"):
         LiveSource(url, "cct_x")
 
 
@@ -264,12 +268,12 @@ def test_a_node_adds_only_what_it_was_asked_for(monkeypatch: pytest.MonkeyPatch)
     def answer(_: object, http: object, path: str, *, start: int, count: int) -> object:
         return [(leaf, b"own"), (later, b"more"), (b"junk", b"")], answers[str(start)]
 
-    monkeypatch.setattr(LiveSource, "_ask", answer)
+    monkeypatch.setattr(LiveSource, "_request_page", answer)
     with LiveSource("http://127.0.0.1:1", "cct_x") as source:
         assert list(source.scan(b"", b"z")) == [(leaf, b"own")]
     for wrong in ("-1", "9999999", "1_0", ""):
         answers["0"] = wrong
-        with pytest.raises(Unreadable, match="as the next leaf"):
+        with pytest.raises(SourceUnreadable, match="as the next leaf"):
             LiveSource("http://127.0.0.1:1", "cct_x")
 
 
@@ -340,7 +344,7 @@ def test_a_link_in_a_folder_of_others_leads_to_no_file_of_the_auditor(
         header.unlink()
         header.symlink_to(target)
         told = export(tmp_path / "linked", name)
-        assert told.exit_code == 1 and "it is a link" in told.output
+        assert told.exit_code == 1 and "it is a symbolic link" in told.output
         assert not (tmp_path / name / "attached" / index_path(1)).exists()
 
 
@@ -348,10 +352,10 @@ def test_a_store_with_a_link_or_a_pipe_for_a_log_is_damaged(branch: Branch, tmp_
     store = write_store(branch, tmp_path / "data")
     (store / "999999.log").symlink_to("/dev/zero")
     os.mkfifo(store / "999998.log")
-    places = {damage.file: damage.what for damage in check_files(store)}
+    places = {damage.file: damage.description for damage in check_files(store)}
     assert places == {
         "999998.log": "it cannot be read: it is no regular file",
-        "999999.log": "it cannot be read: it is a link",
+        "999999.log": "it cannot be read: it is a symbolic link",
     }
     with DirectorySource(store) as source:
-        assert len(list(source.damage())) == 2
+        assert len(list(source.find_corruption())) == 2

@@ -10,9 +10,9 @@ from click.testing import CliRunner
 from support.factories import START_MS, Consortium, joining_enrolment
 
 from cli.main import main
-from contracts.consortium import genesis_state, member
+from contracts.consortium import genesis_state, get_member
 from contracts.state import department_key
-from contracts.successor_ledger import continuing_genesis
+from contracts.successor_ledger import build_successor_genesis
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature, cosignature_message
 from ledger.codec import encode
 from ledger.genesis import GenesisFile, parse_genesis_file
@@ -36,7 +36,7 @@ def founded(folder: Path, count: int, *more: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("voters", "lying_voters", "row", "warned"),
+    ("voters", "byzantine_voters", "row", "warned"),
     [
         (3, 0, "2 of 3 1 0 this genesis", False),
         (3, 1, "3 of 3 0 2 this genesis", True),
@@ -45,9 +45,9 @@ def founded(folder: Path, count: int, *more: str) -> str:
     ],
 )
 def test_founders_see_what_the_signatures_cost_before_they_sign(
-    tmp_path: Path, voters: int, lying_voters: int, row: str, warned: bool
+    tmp_path: Path, voters: int, byzantine_voters: int, row: str, warned: bool
 ) -> None:
-    said = founded(tmp_path, voters, "--set", f"lying-voters={lying_voters}")
+    said = founded(tmp_path, voters, "--set", f"byzantine-voters={byzantine_voters}")
     assert row in said
     assert ("Every voter has to sign." in said) is warned
     assert ("With 4 voters, one may be lost." in said) is warned
@@ -58,8 +58,8 @@ def test_founders_see_what_the_signatures_cost_before_they_sign(
 
 
 def test_a_genesis_in_which_every_voter_may_lie_is_not_made(tmp_path: Path) -> None:
-    with pytest.raises(AssertionError, match="lying-voters = 3 needs more than 3 voters"):
-        founded(tmp_path, 3, "--set", "lying-voters=3")
+    with pytest.raises(AssertionError, match="byzantine-voters = 3 needs more than 3 voters"):
+        founded(tmp_path, 3, "--set", "byzantine-voters=3")
     assert not (tmp_path / "g.json").exists()
 
 
@@ -114,13 +114,13 @@ def test_only_a_department_without_a_node_signs_a_continuation_here(tmp_path: Pa
     city = Consortium()
     guest, housed = city.departments[:2]
     state = genesis_state(city.genesis_file.genesis)
-    known = member(state, guest)
+    known = get_member(state, guest)
     assert known is not None
     state |= {department_key(guest): encode(msgspec.structs.replace(known, nodes=()))}
     end, key = Checkpoint(city.ledger_id, 9, 20, bytes(32)), city.checkpoint_signer(housed)
     signature = Cosignature(key.public_key, 1, key.sign(cosignature_message(end, 1)))
     first, second = (
-        continuing_genesis(
+        build_successor_genesis(
             city.genesis_file,
             state,
             Certificate.of(end, [signature]),
@@ -141,18 +141,18 @@ def test_only_a_department_without_a_node_signs_a_continuation_here(tmp_path: Pa
         done = CliRunner().invoke(main, ["consortium", "sign", str(path), *options])
         return " ".join(done.output.split())
 
-    assert "`concordat-node continue draft.json`" in signing(first, housed)
+    assert "`concordat-node recover-ledger draft.json`" in signing(first, housed)
     told = signing(first, guest)
     assert "missing: 2 more, of any other departments" in told and "merge" not in told
-    assert f"concordat-node continue {guest}.genesis.json" in told
-    kept = keys.with_name(f"{guest}.continuation.json")
+    assert f"concordat-node recover-ledger {guest}.genesis.json" in told
+    kept = keys.with_name(f"{guest}.successor.json")
     both = parse_genesis_file(kept.read_bytes()).merged(
         [first.signed(housed, city.record_signer(housed))]
     )
     kept.write_bytes(both.to_json())
     signing(first, guest)
     assert parse_genesis_file(kept.read_bytes()) == both, "signing again keeps all signatures"
-    assert "signed another continuation" in signing(second, guest)
+    assert "signed another successor ledger" in signing(second, guest)
 
 
 @pytest.mark.parametrize(

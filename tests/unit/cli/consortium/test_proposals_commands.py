@@ -37,7 +37,7 @@ CONSORTIUM = {
     "voters": [HEALTH],
     "incoming": [],
     "target_voters": [HEALTH],
-    "settings": {"lying-voters": 0},
+    "settings": {"byzantine-voters": 0},
     "next_rules": None,
 }
 SHOWN = {
@@ -140,7 +140,7 @@ COMMANDS: dict[str, tuple[tuple[str, ...], dict[str, Any]]] = {
         {"kind": "calendar", "publisher": "health", "document": "d" * 64},
     ),
     "change-setting": (("voters-min", "1"), {"name": "voters-min", "value": 1}),
-    "end-issuer": (("https://id.example",), {"url": "https://id.example"}),
+    "remove-issuer": (("https://id.example",), {"url": "https://id.example"}),
 }
 
 
@@ -190,10 +190,10 @@ def test_an_enrolment_file_is_sent_as_it_is(node: Node, name: str, tmp_path: Pat
 def test_an_issuer_is_named_as_its_file_says(node: Node, tmp_path: Path) -> None:
     file = tmp_path / "issuer.json"
     file.write_text('{"url": "https://id.example", "keys": {"keys": []}}')
-    called(node, "propose", "name-issuer", str(file), "--reason", "city sign-in")
+    called(node, "propose", "add-issuer", str(file), "--reason", "city sign-in")
     [(_, body)] = node.written
     issuer = {"url": "https://id.example", "keys": {"keys": []}}
-    assert body["action"] == {"action": "name-issuer", "issuer": issuer}
+    assert body["action"] == {"action": "add-issuer", "issuer": issuer}
 
 
 @pytest.mark.parametrize(("options", "votes"), [((), False), (("--votes",), True)])

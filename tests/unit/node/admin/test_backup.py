@@ -31,7 +31,7 @@ from node.errors import BackupDamaged, BackupTruncated
 from node.exchange.vault import ProviderEntry, Vault
 from node.storage.leveldb import LevelStore
 
-PAPER = recovery_of("housing").for_paper()
+PAPER = recovery_of("housing").format_for_paper()
 HOUR_MS = 3_600_000
 
 
@@ -58,10 +58,10 @@ def entry(number: int) -> bytes:
 
 
 def put(vault: Vault, number: int, size: int = 10, *, turn: int = 0) -> None:
-    """Write an entry as `Vault.keep` does, without an event loop."""
+    """Write an entry as `Vault.put_entry` does, without an event loop."""
     tags = (secrets.token_bytes(size),)
     content = ProviderEntry(bytes(32), bytes(32), bytes(32), b"{}", (), tags, bytes(32), turn)
-    changes = vault._entry(entry(number), content)
+    changes = vault._encrypt_entry(entry(number), content)
     vault._store.write({key: value for key, value in changes.items() if value is not None})
 
 
@@ -108,7 +108,7 @@ def test_a_backup_has_everything_but_signing_keys(node: Path, tmp_path: Path) ->
     assert "housing's node" in shown and "residents.password" in shown
     with file.open("rb") as opened:
         held = backup.read_backup(opened, recovery_of("housing"))
-        names = [name for name, _ in backup._parts(opened, recovery_of("housing"))]
+        names = [name for name, _ in backup._iter_members(opened, recovery_of("housing"))]
     keys = [path.read_text().strip() for path in (node / "keys").glob("*.key")]
     everything = b"".join(held.files.values()) + held.secret.hex().encode()
     assert [key for key in keys if key.encode() in everything] == [held.secret.hex()]
@@ -117,14 +117,14 @@ def test_a_backup_has_everything_but_signing_keys(node: Path, tmp_path: Path) ->
     new = tmp_path / "new"
     shown = done("restore", file, new)
     assert "propose replace-node housing housing.enrolment.json --votes" in shown
-    assert "revoked since then count again" in shown
+    assert "revoked since are valid again" in shown
     before, after = load_identity(node / "keys"), load_identity(new / "keys")
     assert after.node_id != before.node_id and after.record_key != before.record_key
     assert f"{after.record_key.hex()[:16]} is new, so keep it" in shown
     assert Tokens(new / "tokens.json").all() == tokens
     assert (new / "residents.password").read_text() == "a password"
     restored = vault_of(new)
-    assert restored.holds(entry(1)) and restored.get(entry(1)) is not None
+    assert restored.has_entry(entry(1)) and restored.get(entry(1)) is not None
     restored.close()
     assert not (node / "spool" / "backup").exists() or not [*(node / "spool" / "backup").iterdir()]
 
@@ -132,7 +132,7 @@ def test_a_backup_has_everything_but_signing_keys(node: Path, tmp_path: Path) ->
 def test_a_guests_folder_is_restored_without_an_address_and_gets_a_key_that_can_count(
     node: Path, tmp_path: Path
 ) -> None:
-    own, guest, file = tmp_path / "own", node / "guests" / "transport", tmp_path / "guest.backup"
+    own, guest, file = tmp_path / "own", node / "hosted" / "transport", tmp_path / "guest.backup"
     named = ("--department", "transport", "--title", "Transport Bureau")
     done("enrol", own, "--join", node / "genesis.json", *named)
     done("host", own / "transport.enrolment.json", guest, "--config", node / "node.toml")
@@ -140,10 +140,10 @@ def test_a_guests_folder_is_restored_without_an_address_and_gets_a_key_that_can_
     shutil.rmtree(guest)
     shown = done("restore", file, guest)
     assert "propose" not in shown and "add-key record-key.json" in shown
-    assert "record-key use --guest transport" in shown
+    assert "record-key use --hosted-department transport" in shown
     with (node / "node.toml").open("a", encoding="utf-8") as config:
-        config.write('[guests]\ntransport = "guests/transport"\n')
-    done("record-key", "new", "--guest", "transport", "--config", node / "node.toml")
+        config.write('[hosted_departments]\ntransport = "hosted/transport"\n')
+    done("record-key", "new", "--hosted-department", "transport", "--config", node / "node.toml")
     assert (guest / "record-key.json").exists()
 
 
@@ -167,15 +167,15 @@ def test_a_file_that_does_not_open_says_why(node: Path, tmp_path: Path) -> None:
 
     for size in (0, 10, payload - 20, payload + 100, len(whole) - 1, payload + 16 + 65_552):
         if size < len(whole):
-            assert "the backup is cut off" in fault(whole[:size]), size
+            assert "the backup is truncated" in fault(whole[:size]), size
     for place in (0, 30, 60, 120, payload - 20, payload - 10, payload + 30, len(whole) - 1):
         flipped = bytearray(whole)
         flipped[place] ^= 1
         assert "damaged" in fault(bytes(flipped)), place
     assert "damaged" in fault(whole + b"more")
-    assert "of a newer version: its format is" in fault(whole.replace(b"/v1", b"/v2", 1))
-    other = RecoveryKey.draw()
-    shown = fault(whole, other.for_paper())
+    assert "from a newer version: its format is" in fault(whole.replace(b"/v1", b"/v2", 1))
+    other = RecoveryKey.generate()
+    shown = fault(whole, other.format_for_paper())
     assert f"for another key: it is not encrypted for {other.recipient}" in shown
     assert "checksum" in fault(whole, PAPER[:-1] + ("P" if PAPER[-1] == "Q" else "Q"))
     assert "header is too long" in fault(MAGIC + b"v1\n-> " + b"a" * HEADER_BYTES_MAX)
@@ -294,7 +294,7 @@ def forged(node: Path, changed: dict[str, bytes], *more: tuple[tarfile.TarInfo, 
     ):
         parts = [
             (tarfile.TarInfo(name), changed.get(name, part.read()))
-            for name, part in backup._parts(genuine, key)
+            for name, part in backup._iter_members(genuine, key)
         ]
         for member, content in [*parts, *more]:
             member.size = len(content)
@@ -325,19 +325,19 @@ def test_a_configuration_that_names_a_file_among_the_keys_gets_no_backup(node: P
     config = node / "node.toml"
     config.write_text(config.read_text().replace("residents.password", "keys/record.key"))
     shown = refused("backup", node.parent / "housing.backup", "--config", config)
-    assert "Move that file to another folder" in shown
+    assert "Move that file to another directory" in shown
 
 
 def test_a_backup_of_the_first_version_opens(project: Path, tmp_path: Path) -> None:
     with (project / "tests" / "vectors" / "housing.backup").open("rb") as file:
-        key = RecoveryKey.read((project / "tests" / "vectors" / "housing.identity").read_text())
+        key = RecoveryKey.parse((project / "tests" / "vectors" / "housing.identity").read_text())
         held = backup.read_backup(file, key)
         spool = tmp_path / "spool"
-        backup._write_vault(file, key, spool)
+        backup._extract_vault(file, key, spool)
     assert (held.department, held.config) == ("housing", "node.toml")
     vault = Vault(spool / "vault", identity_for_vault(held.secret))
     name = b"x" + bytes(32)
-    assert b"A-17" in vault._open(name, vault._store.get(name) or b"")
+    assert b"A-17" in vault._decrypt(name, vault._store.get(name) or b"")
     vault.close()
 
 
@@ -347,7 +347,7 @@ def test_a_backup_of_a_newer_version_is_refused(
     with monkeypatch.context() as later:
         later.setattr(backup, "VERSION", 2)
         file = backed_up(node)
-    assert "its version is 2, and this program knows 1" in refused("backup", "--verify", file)
+    assert "its format version is 2; this release supports 1" in refused("backup", "--verify", file)
 
 
 def test_nothing_is_overwritten_and_nothing_is_written_elsewhere(
@@ -355,7 +355,7 @@ def test_nothing_is_overwritten_and_nothing_is_written_elsewhere(
 ) -> None:
     file = backed_up(node)
     before = {path: path.stat().st_mtime_ns for path in node.rglob("*")}
-    assert "is there already" in refused("restore", file, node)
+    assert "already exists" in refused("restore", file, node)
     assert {path: path.stat().st_mtime_ns for path in node.rglob("*")} == before
     elsewhere = tmp_path / "elsewhere" / "tls.pem"
     elsewhere.parent.mkdir()
@@ -374,7 +374,7 @@ def test_nothing_is_overwritten_and_nothing_is_written_elsewhere(
 def test_a_lost_vault_comes_back_to_a_node_that_kept_its_keys(node: Path, tmp_path: Path) -> None:
     file = backed_up(node)
     config = ("--config", node / "node.toml")
-    assert "is there already" in refused("restore-vault", file, *config)
+    assert "already exists" in refused("restore-vault", file, *config)
     (node / "spool" / "vault").rename(tmp_path / "lost")
     done("restore-vault", file, *config)
     vault = vault_of(node)
@@ -386,12 +386,10 @@ def test_a_lost_vault_comes_back_to_a_node_that_kept_its_keys(node: Path, tmp_pa
     assert vault.get(entry(1)) is not None
     vault.close()
     other = founded(tmp_path / "other") / "node.toml"
-    assert "does not open with" in refused("restore-vault", file, "--config", other)
+    assert "cannot be decrypted with" in refused("restore-vault", file, "--config", other)
     other.write_text(other.read_text().replace('department = "housing"', 'department = "health"'))
     (other.parent / "keys" / "secret.key").unlink()
-    assert "is of housing's node, not of health's" in refused(
-        "restore-vault", file, "--config", other
-    )
+    assert "belongs to housing, not to health" in refused("restore-vault", file, "--config", other)
 
 
 def test_a_secret_that_was_replaced_too_early_comes_back(node: Path) -> None:
@@ -402,7 +400,7 @@ def test_a_secret_that_was_replaced_too_early_comes_back(node: Path) -> None:
     done("replace-identity", "--force", *config)
     vault, secret = node / "spool" / "vault", node / "keys" / "secret.key"
     shown = refused("restore-vault", file, *config)
-    assert f"`vault.before-…` back as {vault}" in shown
+    assert f"`vault.before-…` back to {vault}" in shown
     secret.unlink()
     [before] = vault.parent.glob("vault.before-*")
     before.rename(vault)
@@ -454,14 +452,14 @@ def test_what_root_backs_up_and_restores_stays_the_nodes(node: Path, tmp_path: P
 def test_a_backup_replaces_nothing_but_a_backup(node: Path) -> None:
     config = node / "node.toml"
     before = config.read_bytes()
-    assert "is no backup" in refused("backup", config, "--config", config)
+    assert "is not a backup" in refused("backup", config, "--config", config)
     assert config.read_bytes() == before
     backed_up(node)
     backed_up(node)
 
 
 def test_one_backup_is_made_at_a_time(node: Path) -> None:
-    with backup._alone(node / "spool"):
+    with backup._locked_staging_directory(node / "spool"):
         shown = refused("backup", node.parent / "second", "--config", node / "node.toml")
     assert "another backup" in shown
     backed_up(node)
@@ -471,7 +469,7 @@ def test_a_password_that_changes_meanwhile_is_in_the_backup_as_a_whole(
     node: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The first copy of the files is from before the change, so they are read again."""
-    copy = backup._copy_of_vault
+    copy = backup._snapshot_vault
     changes = ["a new pass", "a new password"]
 
     def changing(vault: Path, folder: Path, identity: Identity) -> Any:
@@ -479,7 +477,7 @@ def test_a_password_that_changes_meanwhile_is_in_the_backup_as_a_whole(
             (node / "residents.password").write_text(changes.pop(0))
         return copy(vault, folder, identity)
 
-    monkeypatch.setattr(backup, "_copy_of_vault", changing)
+    monkeypatch.setattr(backup, "_snapshot_vault", changing)
     done("restore", backed_up(node), tmp_path / "new")
     assert (tmp_path / "new" / "residents.password").read_text() == "a new password"
 
@@ -528,15 +526,15 @@ def test_a_restored_node_voids_no_exchange_of_the_old_one(node: Path, tmp_path: 
     vault.close()
     done("restore", backed_up(node), tmp_path / "new")
     restored = vault_of(tmp_path / "new")
-    assert not restored.unfinished() and not restored.endings()
+    assert not restored.unfinished() and not restored.pending_revocations()
     restored.close()
 
 
 def test_a_node_without_a_recipient_says_which_setting_is_missing(node: Path) -> None:
     config = node / "node.toml"
-    recipient = load_config(config).node.backups_for
+    recipient = load_config(config).node.backup_recipient
     config.write_text(config.read_text().replace(recipient, ""))
-    assert "node.backups_for" in refused("backup", node.parent / "x", "--config", config)
+    assert "node.backup_recipient" in refused("backup", node.parent / "x", "--config", config)
 
 
 def test_folders_that_root_makes_are_the_nodes(node: Path, tmp_path: Path) -> None:
@@ -548,7 +546,7 @@ def test_folders_that_root_makes_are_the_nodes(node: Path, tmp_path: Path) -> No
     named = ("--department", "transport", "--title", "Transport Bureau")
     done("enrol", tmp_path / "own", "--join", node / "genesis.json", *named)
     enrolment = tmp_path / "own" / "transport.enrolment.json"
-    done("host", enrolment, node / "guests" / "transport", *config)
+    done("host", enrolment, node / "hosted" / "transport", *config)
     done("backup", tmp_path / "housing.backup", *config)
     assert (node / "spool" / "backup").is_dir()
     assert owners(node) == {12345}
@@ -597,8 +595,8 @@ KILLED = """
 import os, signal, sys
 from pathlib import Path
 from node.admin import backup
-backup._write = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
-backup.make_backup(*map(Path, sys.argv[1:]))
+backup._write_archive = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
+backup.create_backup(*map(Path, sys.argv[1:]))
 """
 
 

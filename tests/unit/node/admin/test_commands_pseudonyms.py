@@ -25,8 +25,8 @@ def test_a_pseudonym_is_resolved_also_after_a_restore(tmp_path: Path) -> None:
         return CliRunner().invoke(main, ["person", name, "--config", config]).output
 
     assert asked(folder, pseudonym) == "Ada Example\n"
-    assert "nobody signed in here" in asked(folder, "person-000000000000")
-    made, key = str(tmp_path / "backup"), recovery_of("housing").for_paper()
+    assert "no user of this node" in asked(folder, "person-000000000000")
+    made, key = str(tmp_path / "backup"), recovery_of("housing").format_for_paper()
     arguments = ["backup", made, "--config", str(folder / "node.toml")]
     done = CliRunner().invoke(main, arguments)
     assert done.exit_code == 0, done.output

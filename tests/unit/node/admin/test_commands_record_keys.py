@@ -13,8 +13,8 @@ from contracts.state import record_key_key
 from ledger import store_keys
 from ledger.codec import encode
 from node.admin.commands import main
-from node.admin.commands.options import explained
-from node.admin.init import enrol_without_node, make_guest
+from node.admin.commands.options import handle_errors
+from node.admin.init import enrol_without_node, init_hosted_department
 from node.config import load_config
 from node.credentials.identity import load_genesis, load_identity
 from node.http.schemas.consortium import KeyRecoveryBody
@@ -56,52 +56,54 @@ def test_a_record_key_is_used_once_the_stopped_nodes_ledger_names_it(folder: Pat
 @pytest.fixture
 def guest(folder: Path) -> Path:
     """The folder of the transport bureau, which the housing bureau's node hosts."""
-    guest = folder / "guests" / "transport"
+    guest = folder / "hosted" / "transport"
     join = load_genesis(folder / "genesis.json")
     names = {"department": "transport", "title": "Transport Bureau"}
     recovery = recovery_of("transport")
     enrolment = enrol_without_node(folder / "own", join=join, recovery=recovery, **names)
-    make_guest(guest, enrolment, host=load_config(folder / "node.toml"))
+    init_hosted_department(guest, enrolment, host=load_config(folder / "node.toml"))
     with (folder / "node.toml").open("a", encoding="utf-8") as file:
-        file.write('[guests]\ntransport = "guests/transport"\n')
+        file.write('[hosted_departments]\ntransport = "hosted/transport"\n')
     return guest
 
 
 def test_a_hosts_next_key_for_a_guest_is_the_hosts_whatever_the_guest_says(
     folder: Path, guest: Path
 ) -> None:
-    assert record_key(folder, "new", "--guest", "transport").exit_code == 0
+    assert record_key(folder, "new", "--hosted-department", "transport").exit_code == 0
     drawn = json.loads((guest / "record-key.json").read_text())
     assert drawn["host"] == "housing"
-    record_key(folder, "new", "--guest", "transport")  # after a theft
+    record_key(folder, "new", "--hosted-department", "transport")  # after a theft
     assert json.loads((guest / "record-key.json").read_text())["key"] != drawn["key"]
     (guest / "record-key.json").unlink()
     for refused in (
         record_key(guest, "new"),
         record_key(guest, "new", "--recover"),
-        record_key(folder, "new", "--guest", "transport", "--recover"),
+        record_key(folder, "new", "--hosted-department", "transport", "--recover"),
     ):
-        assert refused.exit_code == 1 and "--guest transport" in refused.output
+        assert refused.exit_code == 1 and "--hosted-department transport" in refused.output
     assert not (guest / "record-key.json").exists()
 
 
 def test_a_hosts_next_key_for_a_guest_is_looked_up_in_the_hosts_ledger(
     folder: Path, guest: Path
 ) -> None:
-    key = bytes.fromhex(record_key(folder, "new", "--guest", "transport").output.split()[1])
+    key = bytes.fromhex(
+        record_key(folder, "new", "--hosted-department", "transport").output.split()[1]
+    )
     store = LevelStore(folder / "data")
     state = encode(KeyState("transport", "the node of housing", 1))
     puts = {store_keys.state_key(record_key_key(key)): state}
     store.write(Batch(1, puts, (), Watermark(1, 0, None, 0)))
     store.close()
-    used = record_key(folder, "use", "--guest", "transport")
+    used = record_key(folder, "use", "--hosted-department", "transport")
     assert used.exit_code == 0, used.output
     assert load_identity(guest / "keys").record_key == key
 
 
 def test_a_recovery_asks_for_the_recovery_key_and_writes_what_the_route_takes(folder: Path) -> None:
     config = str(folder / "node.toml")
-    paper = recovery_of("housing").for_paper()
+    paper = recovery_of("housing").format_for_paper()
     command = ["record-key", "new", "--recover", "--config", config]
     done = CliRunner().invoke(main, command, input=paper)
     assert done.exit_code == 0 and "recover-key" in done.output, done.output
@@ -112,7 +114,7 @@ def test_a_recovery_asks_for_the_recovery_key_and_writes_what_the_route_takes(fo
 def test_a_department_without_a_node_recovers_in_a_folder_of_its_own(folder: Path) -> None:
     new, genesis = folder / "new", str(folder / "genesis.json")
     command = ["enrol", str(new), "--recover", "--join", genesis, "--department=parks"]
-    paper = recovery_of("parks").for_paper()
+    paper = recovery_of("parks").format_for_paper()
     done = CliRunner().invoke(main, [*command, "--title=Parks"], input=paper)
     assert done.exit_code == 0 and "recover-key" in done.output, done.output
     wanted = KeyRecoveryBody.model_validate_json((new / "record-key.json").read_text())
@@ -122,10 +124,10 @@ def test_a_department_without_a_node_recovers_in_a_folder_of_its_own(folder: Pat
 
 def test_a_guest_that_moves_out_is_not_told_to_keep_its_hosts_backup_key(guest: Path) -> None:
     command = ["replace-identity", "--force", "--new-recovery-key", "--rpc-address=a:1"]
-    hosts = load_config(guest / "node.toml").node.backups_for
+    hosts = load_config(guest / "node.toml").node.backup_recipient
     done = CliRunner().invoke(main, [*command, "--config", str(guest / "node.toml")])
     assert done.exit_code == 0 and hosts and hosts not in done.output, done.output
-    assert load_config(guest / "node.toml").node.backups_for != hosts
+    assert load_config(guest / "node.toml").node.backup_recipient != hosts
 
 
 def test_a_department_that_enrolled_with_a_node_is_no_guest(folder: Path) -> None:
@@ -155,7 +157,7 @@ def test_a_file_for_the_next_key_that_could_not_be_written_is_written_again(fold
 def test_a_fault_of_the_system_is_told_with_its_file_and_what_to_do(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    @explained
+    @handle_errors
     def command() -> None:
         raise PermissionError(13, "Permission denied", "/etc/concordat/node.toml")
 

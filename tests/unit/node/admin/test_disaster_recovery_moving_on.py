@@ -1,4 +1,6 @@
-"""`concordat-node continue` with the files of one department: each refusal, and each next step."""
+"""`concordat-node recover-ledger` with the files of one department: each refusal, and each next
+step.
+"""
 
 import asyncio
 import json
@@ -22,14 +24,14 @@ from ledger.errors import SignedAnother
 from ledger.genesis import parse_enrolment_file, parse_genesis_file
 from node.admin import disaster_recovery
 from node.admin.commands import main
-from node.admin.init import enrol_without_node, make_guest
-from node.admin.replace_identity import proposal_for, replace_identity
+from node.admin.init import enrol_without_node, init_hosted_department
+from node.admin.replace_identity import admission_proposal, replace_identity
 from node.config import load_config
 from node.errors import ConfigInvalid
 from node.replica.errors import StoreCorrupt
 from node.replica.rollback_guard import ReplicaStatus
 from node.runtime.node import Node
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.storage.leveldb import LevelStore
 from node.tasks import successor_ledger
 
@@ -38,8 +40,8 @@ def certified(folder: Path) -> int:
     """Run the node until it has certified another block. Returns the height."""
 
     async def run() -> int:
-        async with running(load_config(folder / "node.toml")) as service:
-            events = service.node.events
+        async with run_node(load_config(folder / "node.toml")) as department:
+            events = department.node.events
             async with asyncio.timeout(30):
                 async for height in events.heights(events.certified_height, certified=True):
                     return height
@@ -49,7 +51,7 @@ def certified(folder: Path) -> int:
 
 
 def go_on(folder: Path, *arguments: str) -> str:
-    config = ("continue", "--config", str(folder / "node.toml"))
+    config = ("recover-ledger", "--config", str(folder / "node.toml"))
     return CliRunner().invoke(main, [*config, *arguments]).output
 
 
@@ -62,16 +64,18 @@ def test_a_node_goes_on_in_a_new_ledger_and_a_later_one_fetches_the_old_blocks(
     height = certified(folder)
     guest.mkdir()
     (guest / "node.toml").write_text('[node]\ndepartment = "transport"\n')
-    hosting = (folder / "node.toml").read_text() + f'\n[guests]\ntransport = "{guest}"\n'
+    hosting = (
+        folder / "node.toml"
+    ).read_text() + f'\n[hosted_departments]\ntransport = "{guest}"\n'
     (folder / "node.toml").write_text(hosting)
-    assert f"goes on from height {height}" in go_on(folder)
-    assert parse_genesis_file(genesis.read_bytes()).before == parse_genesis_file(first)
+    assert f"continues from height {height}" in go_on(folder)
+    assert parse_genesis_file(genesis.read_bytes()).predecessor == parse_genesis_file(first)
     assert (guest / "genesis.json").read_bytes() == genesis.read_bytes()
-    (folder / "node.toml").write_text(hosting.partition("[guests]")[0])
+    (folder / "node.toml").write_text(hosting.partition("[hosted_departments]")[0])
     config = load_config(folder / "node.toml")
     parks = {"department": "parks", "title": "Parks", "recovery": recovery_of("parks")}
     enrolment = enrol_without_node(tmp_path / "own", join=parse_genesis_file(first), **parks)
-    make_guest(tmp_path / "parks", enrolment, host=config)  # its host before is lost
+    init_hosted_department(tmp_path / "parks", enrolment, host=config)  # its host before is lost
     assert certified(folder) > height
     [old] = folder.glob("data.before-*")
 
@@ -79,22 +83,22 @@ def test_a_node_goes_on_in_a_new_ledger_and_a_later_one_fetches_the_old_blocks(
     assert json.loads(shown)["from_height"] == height
 
     # Again, as after an interruption.
-    assert "goes on from height" in go_on(folder, str(genesis))
+    assert "continues from height" in go_on(folder, str(genesis))
     shutil.rmtree(folder / "data")
     (folder / "keys" / "watermark").unlink()
-    with pytest.raises(StoreCorrupt, match="continues an older one") as caught:
+    with pytest.raises(StoreCorrupt, match="is a successor ledger") as caught:
         Node(config)
     assert "--from" in caught.value.remedy
     shutil.rmtree(folder / "data")
     assert "not on this machine" in go_on(folder, str(genesis))
-    assert "goes on from height" in go_on(folder, str(genesis), "--from", str(old))
+    assert "continues from height" in go_on(folder, str(genesis), "--from", str(old))
     assert certified(folder) > height
 
     # A ledger that was continued can be continued.
-    assert "goes on from height" in go_on(folder)
+    assert "continues from height" in go_on(folder)
     assert len(parse_genesis_file(genesis.read_bytes()).lineage) == 3
     certified(folder)
-    monkeypatch.setattr("audit.verify.verifier.PROGRESS_LEAVES", 1)
+    monkeypatch.setattr("audit.verify.verifier.SAVE_INTERVAL_LEAVES", 1)
     verify = ["audit", "verify", str(folder / "data"), "--genesis", str(genesis)]
     for more in (
         ["--level=structure"],
@@ -108,16 +112,16 @@ def test_a_node_goes_on_in_a_new_ledger_and_a_later_one_fetches_the_old_blocks(
     # With the genesis of the first ledger, the audit ends where that one did.
     (tmp_path / "first.json").write_bytes(first)
     ended = CliRunner().invoke(concordat, [*verify[:-1], str(tmp_path / "first.json"), "--forget"])
-    assert "other-ledger" in ended.output
+    assert "ledger-mismatch" in ended.output
 
 
 def test_a_new_node_that_moves_is_enrolled_for_the_new_ledger(tmp_path: Path) -> None:
     folder = founded(tmp_path / "city")
     certified(folder)
-    assert "goes on from height" in go_on(folder)
+    assert "continues from height" in go_on(folder)
     shutil.copytree(folder, tmp_path / "new")
     new, genesis = tmp_path / "new", (folder / "genesis.json").read_bytes()
-    path, old = new / "housing.enrolment.json", parse_genesis_file(genesis).before
+    path, old = new / "housing.enrolment.json", parse_genesis_file(genesis).predecessor
     assert old is not None
     (new / "genesis.json").write_bytes(old.to_json())
     replace_identity(load_config(new / "node.toml"), rpc_address=None, force=True)
@@ -138,30 +142,32 @@ def test_a_file_that_cannot_be_meant_is_refused(tmp_path: Path) -> None:
     config = load_config(folder / "node.toml")
     assert "no block of this ledger is certified" in go_on(folder)
     certified(folder)
-    assert "does not continue another one" in go_on(folder, str(folder / "genesis.json"))
-    assert "none is no department in force" in go_on(folder, "--suspend", "none")
-    assert "a node of housing, so it is not lost" in go_on(folder, "--suspend", "housing")
-    early = disaster_recovery.draft(config, suspended=())
+    assert "is not the genesis of a successor ledger" in go_on(folder, str(folder / "genesis.json"))
+    assert "none is not an active department" in go_on(folder, "--suspend", "none")
+    assert "belongs to housing, so that department is not lost" in go_on(
+        folder, "--suspend", "housing"
+    )
+    early = disaster_recovery.draft_genesis(config, suspended=())
     certified(folder)
-    with pytest.raises(ConfigInvalid, match="is certified, too"):
+    with pytest.raises(ConfigInvalid, match="has a certificate for block"):
         disaster_recovery.sign(config, early)
-    late = disaster_recovery.draft(config, suspended=())
-    path = tmp_path / "housing.continuation.json"
-    disaster_recovery.keep(path, late)
-    disaster_recovery.keep(path, disaster_recovery.sign(config, late))
-    with pytest.raises(SignedAnother, match="signed another continuation"):
-        disaster_recovery.keep(path, early)
+    late = disaster_recovery.draft_genesis(config, suspended=())
+    path = tmp_path / "housing.successor.json"
+    disaster_recovery.save_signed(path, late)
+    disaster_recovery.save_signed(path, disaster_recovery.sign(config, late))
+    with pytest.raises(SignedAnother, match="signed another successor ledger"):
+        disaster_recovery.save_signed(path, early)
 
     # With the paper it counts, and what came after its certificate is left out.
     _, signed = disaster_recovery.sign_with_recovery_key(early, recovery_of("housing"))
-    disaster_recovery.move(config, signed)
+    disaster_recovery.migrate(config, signed)
     with closing(LevelStore(folder / "data")) as store:
         tip = parse_tip(store.get(store_keys.TIP_MARK) or b"")
     assert tip.height == early.genesis.height < late.genesis.height
     assert certified(folder) > tip.height
 
     other = founded(tmp_path / "other")
-    assert "continues another ledger than this node's" in go_on(other, str(path))
+    assert "not a successor of this node's ledger" in go_on(other, str(path))
 
 
 def test_as_many_vote_as_before_and_those_who_are_left_first() -> None:
@@ -169,11 +175,11 @@ def test_as_many_vote_as_before_and_those_who_are_left_first() -> None:
     view, names = genesis_state(city.genesis_file.genesis), city.departments
     node_of = dict(zip(names, city.node_ids, strict=True))
     before = city.genesis_file.genesis.voters
-    chosen = disaster_recovery.new_voters(view, before, names[:1])
+    chosen = disaster_recovery.choose_voters(view, before, names[:1])
     assert {node_of[name] for name in names[1:3]} < set(chosen)
     assert len(chosen) == 3
     assert node_of[names[0]] not in chosen
-    assert len(disaster_recovery.new_voters(view, before, names[:3])) == 2
+    assert len(disaster_recovery.choose_voters(view, before, names[:3])) == 2
 
 
 @pytest.mark.slow
@@ -187,14 +193,14 @@ def test_a_returned_voter_leaves_the_old_ledger_also_if_it_cannot_keep_the_new_g
     kept = lost.path(successor_ledger.FILE)
 
     async def together(until: Callable[[Node, Node], bool], then: Callable[[], bool]) -> None:
-        async with running(lost) as returned, running(left) as other, asyncio.timeout(60):
+        async with run_node(lost) as returned, run_node(left) as other, asyncio.timeout(60):
             while not until(returned.node, other.node):
                 await asyncio.sleep(0.05)
             while not then():
                 await asyncio.sleep(0.05)
 
     def has_left(returned: Node, _: Node) -> bool:
-        return returned.standing is ReplicaStatus.CONTINUED
+        return returned.standing is ReplicaStatus.SUPERSEDED
 
     def is_kept_once_there_is_room() -> bool:
         if kept.is_dir():
@@ -205,16 +211,18 @@ def test_a_returned_voter_leaves_the_old_ledger_also_if_it_cannot_keep_the_new_g
         return disaster_recovery.newest_certificate(other.store) is not None
 
     event_loop.run(together(is_certified, lambda: True))
-    file = disaster_recovery.draft(left, suspended=["health"])
-    proposal = proposal_for(lost, genesis_state(file.genesis), None)
+    file = disaster_recovery.draft_genesis(left, suspended=["health"])
+    proposal = admission_proposal(lost, genesis_state(file.genesis), None)
     assert proposal == "replace-node health health.enrolment.json", "it votes no more"
     own = disaster_recovery.sign(left, file)
     _, file = disaster_recovery.sign_with_recovery_key(file, recovery_of("health"))
-    both, path = disaster_recovery.sign(left, file), left.path("housing.continuation.json")
-    disaster_recovery.keep(path, both)
-    assert disaster_recovery.keep(path, own) == both, "signing again keeps the others' signatures"
+    both, path = disaster_recovery.sign(left, file), left.path("housing.successor.json")
+    disaster_recovery.save_signed(path, both)
+    assert disaster_recovery.save_signed(path, own) == both, (
+        "signing again keeps the others' signatures"
+    )
     assert parse_genesis_file(path.read_bytes()) == both
-    disaster_recovery.move(left, both)
+    disaster_recovery.migrate(left, both)
 
     (kept / "in the way").mkdir(parents=True)
     event_loop.run(together(has_left, is_kept_once_there_is_room))

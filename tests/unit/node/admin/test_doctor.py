@@ -16,7 +16,7 @@ from support.in_process_cluster import found_here
 
 from consensus.messages import PROTOCOL_VERSION
 from node.admin.commands import main
-from node.admin.doctor import _apps, report
+from node.admin.doctor import _check_http, format_report
 from node.config import load_config
 from node.credentials.identity import load_genesis, load_identity
 from node.peers.frames import REQUEST, Chunk, Ended, FrameType, Hello, frame_of, read_frame
@@ -61,7 +61,7 @@ def test_a_node_as_it_was_founded_is_in_order(folder: Path) -> None:
     add(folder, SOURCE + 'kind = "csv"\npath = "x.csv"\ndelimiter = ";"\ncolumns = {flat = "FLAT"}')
     done = examined(folder)
     assert done.output.count("FAILED") == 2  # neither node runs
-    assert "it does not run" in line(done, "node") and "nobody listens" in line(done, "peers")
+    assert "it is not running" in line(done, "node") and "nobody listens" in line(done, "peers")
     assert line(done, "keys").startswith("ok") and line(done, "keys").endswith("of housing")
     assert line(done, "sources").endswith("not published yet: x")
 
@@ -70,7 +70,7 @@ def test_a_check_before_the_start_looks_at_files_and_sources_alone(folder: Path)
     command = ["check", "--config", str(folder / "node.toml")]
     done = CliRunner().invoke(main, command)
     assert done.exit_code == 0 and done.output.startswith("healthy")
-    assert "it does not run" not in done.output
+    assert "it is not running" not in done.output
     add(folder, SOURCE + 'kind = "csv"\npath = "missing.csv"\n')
     done = CliRunner().invoke(main, command)
     assert done.exit_code == 1 and line(done, "sources").startswith("FAILED")
@@ -91,18 +91,18 @@ def test_a_lost_folder_is_noticed_before_the_start_and_while_the_node_runs(
     config = load_config(folder / "node.toml")
     [found] = [each for each in local_checks(config, now_ms=0) if each.name == "disk"]
     assert found.state == "failed" and str(folder / lost) in found.text
-    assert "Is its disk mounted" in found.remedy
+    assert "mounted" in found.remedy
 
 
 def test_a_node_that_moved_is_dialled_at_its_new_port(folder: Path) -> None:
     port = load_config(folder / "node.toml").rpc.listen.rpartition(":")[2]
     text = (folder / "node.toml").read_text()
     (folder / "node.toml").write_text(text.replace(f":{port}", ":7411"))
-    assert "other nodes dial" in line(examined(folder), "address")
+    assert "other nodes connect to" in line(examined(folder), "address")
     (folder / "node.toml").write_text(
         text.replace(f":{port}", ":7411").replace("[rpc]", '[rpc]\naddress = "127.0.0.1:7411"')
     )
-    assert "other nodes dial" not in examined(folder).output
+    assert "other nodes connect to" not in examined(folder).output
 
 
 def test_another_user_is_told_to_become_the_nodes(
@@ -145,7 +145,7 @@ def test_a_node_that_the_genesis_does_not_name_has_to_be_admitted(folder: Path) 
 
 
 def test_a_guest_is_not_told_to_start_a_node(folder: Path) -> None:
-    genesis, own, guest = folder / "genesis.json", folder / "own", folder / "guests" / "parks"
+    genesis, own, guest = folder / "genesis.json", folder / "own", folder / "hosted" / "parks"
     who = ["--department=parks", "--title=Parks", "--join", str(genesis)]
     hosting = ["host", str(own / "parks.enrolment.json"), str(guest)]
     for command in (
@@ -154,12 +154,12 @@ def test_a_guest_is_not_told_to_start_a_node(folder: Path) -> None:
     ):
         done = CliRunner().invoke(main, command)
         assert done.exit_code == 0, done.output
-    assert 'parks = "guests/parks"' in done.output  # it counts also after the folder has moved
+    assert 'parks = "hosted/parks"' in done.output  # it counts also after the folder has moved
     (guest / "x.csv").write_text("flat\n1\n")
     add(guest, SOURCE + 'kind = "csv"\npath = "x.csv"')
     done = CliRunner().invoke(main, ["doctor", "--config", str(guest / "node.toml")])
-    assert "only opened, because `concordat-node doctor` of its host" in line(done, "sources")
-    assert "the node of its host" in line(done, "node") and "what to do: Start" not in done.output
+    assert "only connected; run `concordat-node doctor` for the host" in line(done, "sources")
+    assert "its host's node" in line(done, "node") and "what to do: Start" not in done.output
     text = (guest / "node.toml").read_text()
     (guest / "node.toml").write_text(text.replace(":7400", ":0").replace(":8400", ":0"))
     with pytest.raises(DemoFailed, match="parks has no node of its own"):
@@ -193,12 +193,12 @@ def test_a_source_that_cannot_be_opened_is_named(folder: Path, source: str, said
 
 def test_a_database_that_hangs_is_named(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It takes the login, and answers no statement."""
-    monkeypatch.setattr("node.admin.doctor.SOURCE_S", 2.0)
+    monkeypatch.setattr("node.admin.doctor.SOURCE_TIMEOUT_S", 2.0)
 
     with databases.hanging_postgres() as url:
         add(folder, f'{SOURCE}kind = "sql"\nurl = "{url}"\ntable = "x"')
         done = examined(folder)
-    assert "the source of x does not answer" in line(done, "sources")
+    assert "the source of x did not respond" in line(done, "sources")
 
 
 def test_a_certificate_that_cannot_be_used_is_refused(folder: Path) -> None:
@@ -256,7 +256,7 @@ def test_only_a_members_own_key_and_a_possible_time_are_believed(folder: Path) -
     done = examined_beside(folder, "health", b'{"more":' + b"[" * 100_000)
     assert "it does not answer" in line(done, "peers")
     done = examined_beside(folder, "housing", fine)
-    assert "other keys than this node's" in line(done, "node") and "all is well" not in done.output
+    assert "different keys" in line(done, "node") and "all is well" not in done.output
 
 
 def test_a_lost_folder_is_to_be_restored(folder: Path) -> None:
@@ -282,13 +282,13 @@ def test_another_program_at_the_apps_port_is_no_answer(folder: Path) -> None:
     async def examine() -> HealthCheck:
         config = load_config(folder / "node.toml")
         async with await asyncio.start_server(serve, *config.http.listen.split(":")):
-            return await _apps(config)
+            return await _check_http(config)
 
-    assert "apps get no answer" in asyncio.run(examine()).text
+    assert "does not serve HTTP" in asyncio.run(examine()).text
 
 
 def test_a_report_has_no_control_characters() -> None:
-    shown = report([HealthCheck("alarm", "ok", "a\x1b[2J\x07b\nFAILED", "c\u202ed")])
+    shown = format_report([HealthCheck("alarm", "ok", "a\x1b[2J\x07b\nFAILED", "c\u202ed")])
     assert all(each.isprintable() for each in shown.splitlines()) and "\nFAILED" not in shown
 
 
@@ -296,7 +296,7 @@ def test_a_folder_that_the_user_may_not_enter_has_no_configuration(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """As in `sudo -u concordat concordat-node check` from /root."""
-    monkeypatch.setattr("node.admin.commands.options.INSTALLED", tmp_path / "node.toml")
+    monkeypatch.setattr("node.admin.commands.options.INSTALLED_CONFIG", tmp_path / "node.toml")
     look = os.stat
 
     def stat(path: Any, **options: Any) -> os.stat_result:
@@ -313,7 +313,7 @@ def test_a_folder_that_the_user_may_not_enter_has_no_configuration(
     [
         ("admin.doctor.load_config", "configuration"),
         ("admin.doctor.load_sources", "sources"),
-        ("admin.doctor.faults_of", "sources"),
+        ("admin.doctor.check_source", "sources"),
         ("admin.doctor.load_genesis", "node"),
         ("tasks.health_checks.load_identity", "keys"),
     ],

@@ -39,7 +39,7 @@ def test_a_value_that_cannot_be_used_is_refused_before_keys_are_drawn(
     assert not (tmp_path / "node").exists()
 
 
-@pytest.mark.parametrize("writes", [0, 1, 7, 16, 17, 18, 19])
+@pytest.mark.parametrize("writes", [0, 1, 7, 14, 15, 16, 17])
 def test_after_a_full_disk_the_same_folder_can_be_used(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, writes: int
 ) -> None:

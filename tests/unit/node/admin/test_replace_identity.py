@@ -19,14 +19,14 @@ from ledger.genesis import EnrolledDepartment, parse_genesis_file
 from node.admin.commands import main
 from node.admin.init import init_node
 from node.admin.recovery_key import RecoveryKey
-from node.admin.replace_identity import proposal_for, replace_identity
+from node.admin.replace_identity import admission_proposal, replace_identity
 from node.config import load_config
 from node.credentials.identity import load_genesis, load_identity, mark_spent, read_spent
 from node.errors import (
     ConfigInvalid,
     IdentityInvalid,
+    IdentityStillUsable,
     KeysLost,
-    StillGood,
     StoreInUse,
     StoreMissing,
     Unavailable,
@@ -67,12 +67,12 @@ def folder(tmp_path: Path) -> Path:
 def test_a_mark_on_spent_keys_stays_and_a_damaged_one_counts(tmp_path: Path) -> None:
     assert read_spent(tmp_path) is None
     mark_spent(tmp_path, standing="contradicted", detail="two certificates")
-    mark_spent(tmp_path, standing="behind", detail="later")
+    mark_spent(tmp_path, standing="rolled-back", detail="later")
     assert read_spent(tmp_path) == ("contradicted", "two certificates")
     assert (tmp_path / "spent.json").stat().st_mode & 0o777 == 0o600
     (tmp_path / "spent.json").write_text("{")
     damaged = read_spent(tmp_path)
-    assert damaged is not None and damaged[0] == "behind"
+    assert damaged is not None and damaged[0] == "rolled-back"
 
 
 def test_a_renewed_node_is_a_new_one_and_the_old_is_set_aside(folder: Path) -> None:
@@ -88,7 +88,7 @@ def test_a_renewed_node_is_a_new_one_and_the_old_is_set_aside(folder: Path) -> N
     assert node.node_id == new.node_id and node.rpc_address == "housing.example:7400"
     assert sorted(path.name.partition(".")[0] for path in done.set_aside) == ["data", "keys"]
     assert done.proposal == "replace-node housing housing.enrolment.json --votes"
-    assert read_spent(folder / f"keys.spent-{old.node_id.hex()[:16]}") is not None
+    assert read_spent(folder / f"keys.disabled-{old.node_id.hex()[:16]}") is not None
     assert read_spent(folder / "keys") is None and not (folder / "data").exists()
     assert not (folder / "keys" / "watermark").exists()
 
@@ -117,15 +117,15 @@ def test_a_renewed_node_listens_where_its_enrolment_says(
 
 def test_a_new_recovery_key_opens_the_next_backup(folder: Path) -> None:
     path = folder / "node.toml"
-    before, recovery = load_config(path), RecoveryKey.draw()
+    before, recovery = load_config(path), RecoveryKey.generate()
     replace_identity(before, rpc_address=None, force=True, recovery=recovery)
     after = load_config(path)
-    assert after.node.backups_for == recovery.recipient != before.node.backups_for
+    assert after.node.backup_recipient == recovery.recipient != before.node.backup_recipient
     assert (after.rpc, after.http) == (before.rpc, before.http)
-    path.write_text("node = {department = 'housing', backups_for = ''}\n")
+    path.write_text("node = {department = 'housing', backup_recipient = ''}\n")
     command = ["replace-identity", "--force", "--new-recovery-key", "--config", str(path)]
     done = CliRunner().invoke(main, command)
-    assert done.exit_code == 0 and 'Set node.backups_for = "age1' in done.output
+    assert done.exit_code == 0 and 'Set node.backup_recipient = "age1' in done.output
 
 
 def test_a_proposal_names_only_nodes_and_votes_that_the_ledger_knows(folder: Path) -> None:
@@ -141,7 +141,7 @@ def test_a_proposal_names_only_nodes_and_votes_that_the_ledger_knows(folder: Pat
     def proposed(entry: EnrolledDepartment, node_id: bytes) -> str:
         entry = msgspec.structs.replace(entry, department="housing")
         view = genesis_state(msgspec.structs.replace(genesis, departments=(entry,)))
-        return proposal_for(config, view, node_id).replace("housing.enrolment.json", "FILE")
+        return admission_proposal(config, view, node_id).replace("housing.enrolment.json", "FILE")
 
     old, other = voter.nodes[0].node_id, learner.nodes[0].node_id
     assert proposed(voter, old) == proposed(voter, bytes(32)) == "replace-node housing FILE --votes"
@@ -206,7 +206,7 @@ def test_a_healthy_node_keeps_its_identity(folder: Path) -> None:
     store = LevelStore(folder / "data")
     store.write(Batch(1, {b"a": b"1"}, (), Watermark(1, 0, None, 0)))
     store.close()
-    with pytest.raises(StillGood, match="nothing was changed") as raised:
+    with pytest.raises(IdentityStillUsable, match="nothing was changed") as raised:
         replace_identity(config, rpc_address=None)
     assert "--force" in raised.value.remedy and "certificate" in raised.value.remedy
     assert load_identity(folder / "keys").node_id == before
@@ -218,7 +218,7 @@ def test_a_node_that_root_looked_at_still_belongs_to_its_user(folder: Path) -> N
     LevelStore(folder / "data").close()
     for path in (folder, *folder.rglob("*")):
         os.chown(path, 12345, 12345)
-    with pytest.raises(StillGood):
+    with pytest.raises(IdentityStillUsable):
         replace_identity(load_config(folder / "node.toml"), rpc_address=None)
     assert {path.stat().st_uid for path in folder.rglob("*")} == {12345}
 
@@ -300,7 +300,7 @@ def test_a_department_that_joined_later_is_renewed_as_it_enrolled(
         assert (made.department, made.title) == ("fisheries", "Fisheries")
         assert made.nodes[0].rpc_address == "fisheries.example:7400"
     (joined / "fisheries.enrolment.json").unlink()
-    with pytest.raises(ConfigInvalid, match="names the department fisheries"):
+    with pytest.raises(ConfigInvalid, match="lists the department fisheries"):
         replace_identity(config, rpc_address="fisheries.example:7400", force=True)
 
 
@@ -352,14 +352,14 @@ def ask_in(folder: Path) -> None:
     """Keep an entry in the vault, which is no exchange's."""
     vault = vault_of(folder)
     name = b"q" + QUESTION
-    vault._store.write({name: vault._seal(name, b"why?")})
+    vault._store.write({name: vault._encrypt(name, b"why?")})
     vault.close()
 
 
 def answer_in(folder: Path) -> bytes | None:
     vault = vault_of(folder)
     try:
-        return vault.question(QUESTION)
+        return vault.get_inquiry(QUESTION)
     finally:
         vault.close()
 
@@ -404,5 +404,5 @@ def test_a_renewed_node_misses_a_vault_whose_disk_is_not_mounted(folder: Path) -
     ask_in(folder)
     (folder / "spool").rename(folder / "elsewhere")
     replace_identity(load_config(folder / "node.toml"), rpc_address=None, force=True)
-    with pytest.raises(StoreMissing, match="opens its receipts"):
+    with pytest.raises(StoreMissing, match="openings of this node"):
         vault_of(folder)

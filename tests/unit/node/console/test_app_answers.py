@@ -9,25 +9,25 @@ from support.in_process_cluster import founded
 
 from node.config import load_config
 from node.console.app import Console
-from node.console.post_redirect import BYTES_MAX, COUNT_MAX, FormAnswers, WrittenPage
+from node.console.post_redirect import BYTES_MAX, COUNT_MAX, RenderedPage, RenderedPageStore
 from node.http import admission
 from node.server.app import make_app
-from node.server.wiring import running
+from node.server.wiring import run_node
 
 
 @pytest.mark.parametrize(
     ("path", "status", "words"),
     [
-        ("/console/waiting", 401, "Sign in"),
+        ("/console/inbox", 401, "Sign in"),
         ("/console/nowhere", 404, "There is nothing here."),
-        ("/console/sign-in/return", 404, "There is nothing here."),
+        ("/console/sign-in/callback", 404, "There is nothing here."),
         ("/docs", 200, "Programs use"),
     ],
 )
 def test_each_address_has_a_page(tmp_path: Path, path: str, status: int, words: str) -> None:
     async def asked() -> httpx2.Response:
-        async with running(load_config(founded(tmp_path) / "node.toml")) as service:
-            transport = httpx2.ASGITransport(make_app(service))
+        async with run_node(load_config(founded(tmp_path) / "node.toml")) as department:
+            transport = httpx2.ASGITransport(make_app(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 return await client.get(path)
 
@@ -43,8 +43,8 @@ def test_request_over_the_concurrency_limit_is_rejected_without_a_thread(
         raise AssertionError("a thread renders the response")
 
     async def request() -> httpx2.Response:
-        async with running(load_config(founded(tmp_path) / "node.toml")) as service:
-            transport = httpx2.ASGITransport(make_app(service))
+        async with run_node(load_config(founded(tmp_path) / "node.toml")) as department:
+            transport = httpx2.ASGITransport(make_app(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 return await client.get("/console/city")
 
@@ -58,19 +58,19 @@ def test_request_over_the_concurrency_limit_is_rejected_without_a_thread(
 
 @pytest.mark.parametrize(("count", "size"), [(COUNT_MAX, 1), (32, BYTES_MAX // 32)])
 def test_a_newcomer_gets_an_answer_when_all_room_is_taken(count: int, size: int) -> None:
-    answers, page = FormAnswers(), bytes(size)
+    answers, page = RenderedPageStore(), bytes(size)
     for number in range(count + 10):
-        key = answers.keep(WrittenPage(f"person {number}", "session", 200, page))
+        key = answers.keep(RenderedPage(f"person {number}", "session", 200, page))
         assert answers.find(key, "session") is not None
 
 
 def test_a_persons_answers_replace_her_own_first() -> None:
-    answers = FormAnswers()
+    answers = RenderedPageStore()
     others = [
-        answers.keep(WrittenPage(f"person {number}", "theirs", 200, b""))
+        answers.keep(RenderedPage(f"person {number}", "theirs", 200, b""))
         for number in range(COUNT_MAX - 1)
     ]
     for number in range(10):
-        key = answers.keep(WrittenPage("ann", f"session {number}", 200, b""))
+        key = answers.keep(RenderedPage("ann", f"session {number}", 200, b""))
         assert answers.find(key, f"session {number}") is not None
     assert all(answers.find(each, "theirs") is not None for each in others)

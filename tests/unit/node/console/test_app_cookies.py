@@ -7,22 +7,25 @@ from support.in_process_cluster import founded
 
 from node.config import load_config
 from node.console.app import Console
-from node.console.sessions import COOKIE
-from node.server.wiring import running
+from node.console.sessions import SESSION_COOKIE
+from node.server.wiring import run_node
 
 
 def test_only_the_cookie_with_the_sessions_name_counts(tmp_path: Path) -> None:
     async def visit() -> None:
-        async with running(load_config(founded(tmp_path) / "node.toml")) as service:
-            console = Console(service)
-            sessions = console.entrance.sessions
-            session = sessions.with_roles("ann", "Ann", ("steward",))
+        async with run_node(load_config(founded(tmp_path) / "node.toml")) as department:
+            console = Console(department)
+            sessions = console.authenticator.sessions
+            session = sessions.start_with_roles("ann", "Ann", ("steward",))
             assert session is not None
             value = sessions.cookie(session)
-            own, many = f"{COOKIE}={value}", "; ".join(f"c{each}=1" for each in range(5_000))
-            for header in (own, f'{COOKIE}="{value}"', f"{many}; {own}", f"{own}; {many}"):
-                assert console.visitor(header) == session
+            own, many = (
+                f"{SESSION_COOKIE}={value}",
+                "; ".join(f"c{each}=1" for each in range(5_000)),
+            )
+            for header in (own, f'{SESSION_COOKIE}="{value}"', f"{many}; {own}", f"{own}; {many}"):
+                assert console.get_session(header) == session
             for header in ("", many, value, f"not-{own}", f"other={own}", f"{own}0"):
-                assert console.visitor(header) is None
+                assert console.get_session(header) is None
 
     event_loop.run(visit())

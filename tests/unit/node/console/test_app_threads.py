@@ -15,8 +15,8 @@ from support.in_process_cluster import founded
 
 from node.config import load_config
 from node.console import app
-from node.console.page_context import EVERYBODY, PageContext, PageResponse, WebPage
-from node.server.wiring import running
+from node.console.page_context import PUBLIC, PageContext, PageResponse, WebPage
+from node.server.wiring import run_node
 
 
 class Counting:
@@ -33,19 +33,19 @@ class Counting:
         time.sleep(0.01)
         with self._lock:
             self._now -= 1
-        return visit.go("/")
+        return visit.redirect("/")
 
 
 def test_strangers_leave_most_threads_to_others(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     page = Counting()
-    monkeypatch.setattr(app, "PAGES", (WebPage("/slow", page.answer, roles=EVERYBODY),))
+    monkeypatch.setattr(app, "PAGES", (WebPage("/slow", page.answer, roles=PUBLIC),))
 
     async def visit() -> None:
         config = load_config(founded(tmp_path) / "node.toml")
-        async with running(config) as service:
-            transport = httpx2.ASGITransport(app.Console(service))
+        async with run_node(config) as department:
+            transport = httpx2.ASGITransport(app.Console(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 answers = await asyncio.gather(*[client.get("/slow") for _ in range(20)])
         assert {each.status_code for each in answers} == {303}
@@ -62,13 +62,13 @@ def test_a_thread_parses_a_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         threads.append(threading.current_thread())
         return parse_qsl(text, **options)
 
-    page = WebPage("/echo", lambda visit: visit.go(f"/{visit.typed['to']}"), roles=EVERYBODY)
+    page = WebPage("/echo", lambda visit: visit.redirect(f"/{visit.typed['to']}"), roles=PUBLIC)
     monkeypatch.setattr(app, "PAGES", (page,))
     monkeypatch.setattr(app, "parse_qsl", parse)
 
     async def visit() -> None:
-        async with running(load_config(founded(tmp_path) / "node.toml")) as service:
-            transport = httpx2.ASGITransport(app.Console(service))
+        async with run_node(load_config(founded(tmp_path) / "node.toml")) as department:
+            transport = httpx2.ASGITransport(app.Console(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 site = {"Sec-Fetch-Site": "same-origin"}
                 answer = await client.post("/echo", data={"to": "深 圳"}, headers=site)
@@ -81,14 +81,14 @@ def test_a_thread_parses_a_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 def test_a_page_that_cannot_be_written_has_a_problem_for_people(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`norole.html` needs a name."""
-    page = WebPage("/broken", lambda visit: visit.show("norole.html"), roles=EVERYBODY)
+    """`no_role.html` needs a name."""
+    page = WebPage("/broken", lambda visit: visit.render("no_role.html"), roles=PUBLIC)
     monkeypatch.setattr(app, "PAGES", (page,))
     monkeypatch.setattr(app, "log", Mock())  # a traceback with all values takes seconds
 
     async def visit() -> None:
-        async with running(load_config(founded(tmp_path) / "node.toml")) as service:
-            transport = httpx2.ASGITransport(app.Console(service))
+        async with run_node(load_config(founded(tmp_path) / "node.toml")) as department:
+            transport = httpx2.ASGITransport(app.Console(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 answer = await client.get("/broken")
         assert answer.status_code == 500

@@ -1,8 +1,8 @@
-"""`node.console.notifications.plain`: titles that other departments wrote, in a mail."""
+"""`node.console.notifications.sanitize_title`: titles that other departments wrote, in a mail."""
 
 import pytest
 
-from node.console.notifications import TITLE_MAX, plain
+from node.console.notifications import TITLE_MAX, sanitize_title
 
 
 @pytest.mark.parametrize(
@@ -18,4 +18,4 @@ from node.console.notifications import TITLE_MAX, plain
     ],
 )
 def test_a_title_is_one_short_line_without_a_link(title: str, line: str) -> None:
-    assert plain(title) == line
+    assert sanitize_title(title) == line

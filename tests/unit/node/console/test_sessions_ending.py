@@ -9,10 +9,10 @@ from support import event_loop
 from support.in_process_cluster import founded
 
 from node.config import load_config
-from node.console.oidc import is_ours
-from node.console.sessions import CookieSigner, Pauses, Session, SessionContent, Sessions
+from node.console.oidc import is_safe_redirect
+from node.console.sessions import CookieSigner, LoginThrottle, Session, SessionContent, Sessions
 from node.credentials.tokens import Tokens
-from node.server.wiring import running
+from node.server.wiring import run_node
 
 
 def test_a_session_ends_with_sign_out_and_with_its_token(tmp_path: Path) -> None:
@@ -20,12 +20,12 @@ def test_a_session_ends_with_sign_out_and_with_its_token(tmp_path: Path) -> None
         folder = founded(tmp_path)
         tokens = Tokens(folder / "tokens.json")
         secret = tokens.add(name="ann", role="steward", expires_at_ms=2**62)
-        async with running(load_config(folder / "node.toml")) as service:
-            sessions = Sessions(service)
-            assert sessions.with_token("cct_wrong") is None
+        async with run_node(load_config(folder / "node.toml")) as department:
+            sessions = Sessions(department)
+            assert sessions.start_with_token("cct_wrong") is None
             portal = tokens.add(name="portal", role="portal", expires_at_ms=2**62)
-            assert sessions.with_token(portal) is None
-            one, two = sessions.with_token(secret), sessions.with_token(secret)
+            assert sessions.start_with_token(portal) is None
+            one, two = sessions.start_with_token(secret), sessions.start_with_token(secret)
             assert one is not None
             assert two is not None
             cookies = sessions.cookie(one), sessions.cookie(two)
@@ -33,8 +33,8 @@ def test_a_session_ends_with_sign_out_and_with_its_token(tmp_path: Path) -> None
             assert sessions.find(cookies[0].replace(".", ".0")) is None
             assert sessions.find("é") is None
             assert sessions.find(sessions.signer.dumps(["not", "a session"])) is None
-            assert sessions.in_role(one, "operator") is None
-            sessions.end(one)
+            assert sessions.switch_role(one, "operator") is None
+            sessions.revoke(one)
             assert sessions.find(cookies[0]) is None
             assert sessions.find(cookies[1]) == two
             tokens.revoke("ann")
@@ -46,23 +46,23 @@ def test_a_session_ends_with_sign_out_and_with_its_token(tmp_path: Path) -> None
 def test_many_sign_outs_end_only_sessions_of_the_same_person(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.console.sessions.ENDED_MAX", 5)
+    monkeypatch.setattr("node.console.sessions.REVOKED_MAX", 5)
 
     async def try_out() -> None:
         folder = founded(tmp_path)
-        async with running(load_config(folder / "node.toml")) as service:
-            sessions = Sessions(service)
+        async with run_node(load_config(folder / "node.toml")) as department:
+            sessions = Sessions(department)
 
             def begin(actor: str) -> Session:
-                session = sessions.with_roles(actor, actor, ("steward",))
+                session = sessions.start_with_roles(actor, actor, ("steward",))
                 assert session is not None
                 return session
 
             honest, left = begin("ann"), begin("ann")
-            sessions.end(left)
+            sessions.revoke(left)
             first, many = begin("bob"), [begin("bob") for _ in range(6)]
             for each in many:
-                sessions.end(each)
+                sessions.revoke(each)
             assert sessions.find(sessions.cookie(honest)) == honest
             for ended in (left, first, *many):
                 assert sessions.find(sessions.cookie(ended)) is None
@@ -101,7 +101,7 @@ def test_a_cookie_for_something_else_is_no_session() -> None:
     ],
 )
 def test_a_sign_in_leads_to_no_other_site(address: str, ours: bool) -> None:
-    assert is_ours(address) is ours
+    assert is_safe_redirect(address) is ours
 
 
 def test_each_wrong_token_waits_longer_and_a_right_one_never() -> None:
@@ -111,7 +111,7 @@ def test_each_wrong_token_waits_longer_and_a_right_one_never() -> None:
         waited.append(seconds)
 
     async def try_out() -> None:
-        pauses = Pauses(wait)
+        pauses = LoginThrottle(wait)
         for _ in range(7):
             await pauses.wrong("10.0.0.1")
         await pauses.wrong("10.0.0.2")

@@ -141,14 +141,14 @@ def test_openings_end_with_their_token(tmp_path: Path, monkeypatch: pytest.Monke
     assert token is not None
     clock = SimpleNamespace(now_ms=lambda: 0)
     service: Any = SimpleNamespace(tokens=tokens, vault=None, node=SimpleNamespace(clock=clock))
-    opening = SimpleNamespace(to_line=lambda: bytes(openings.PART_BYTES))
-    monkeypatch.setattr(openings, "openings", lambda *_, **__: [opening] * 3)
-    monkeypatch.setattr(openings, "snapshot_of", nullcontext)
-    monkeypatch.setattr(openings, "record_look", AsyncMock())
+    opening = SimpleNamespace(to_line=lambda: bytes(openings.FLUSH_BYTES))
+    monkeypatch.setattr(openings, "export_openings", lambda *_, **__: [opening] * 3)
+    monkeypatch.setattr(openings, "open_snapshot", nullcontext)
+    monkeypatch.setattr(openings, "log_data_access", AsyncMock())
 
     async def scene() -> None:
-        parts: Any = (await openings.shown_openings(service, token)).body_iterator
-        assert len(await anext(parts)) == openings.PART_BYTES
+        parts: Any = (await openings.stream_openings(service, token)).body_iterator
+        assert len(await anext(parts)) == openings.FLUSH_BYTES
         tokens.revoke("ann")
         with pytest.raises(Problem, match="has ended"):
             await anext(parts)

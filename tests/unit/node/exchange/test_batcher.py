@@ -23,7 +23,7 @@ def test_new_items_never_delay_those_that_wait() -> None:
         batcher = Batcher("exchange.receipts", node=nothing, author=nothing)
 
         def add(pause_s: float) -> asyncio.Future[Any]:
-            return batcher.add(bytes(32), b"", leaving=lambda: LEFT, pause_s=pause_s)
+            return batcher.add(bytes(32), b"", precheck=lambda: LEFT, delay_s=pause_s)
 
         async with asyncio.timeout(30):
             first, second = add(0.0), add(3_600.0)
@@ -52,7 +52,7 @@ def test_what_outlasts_an_outage_goes_into_a_new_record(monkeypatch: pytest.Monk
         node: Any = SimpleNamespace(submit=submit)
         author: Any = SimpleNamespace(build=build)
         batcher = Batcher("exchange.voids", node=node, author=author)
-        monkeypatch.setattr(batcher, "_admitted", list)
+        monkeypatch.setattr(batcher, "_filter_admissible", list)
         void = encode(Void(bytes(32), bytes(32), 0, "revoked"))
         given_up, waits = batcher.add(bytes(32), void), batcher.add(bytes(32), void)
         given_up.cancel()

@@ -3,24 +3,24 @@
 import os
 from pathlib import Path
 
-from node.exchange.bulk_journal import READ_AT_ONCE, Journal
+from node.exchange.bulk_journal import LOAD_BATCH_SIZE, BulkJournal
 
 
 def test_only_what_is_on_the_ledger_is_known_by_its_side_also_after_a_restart(
     tmp_path: Path,
 ) -> None:
-    leaves = {os.urandom(32): os.urandom(32) for _ in range(READ_AT_ONCE + 7)}
+    leaves = {os.urandom(32): os.urandom(32) for _ in range(LOAD_BATCH_SIZE + 7)}
     others = [os.urandom(32) for _ in range(1_000)]
     similar = [each[:8] + bytes(24) for each in leaves]  # the filter cannot tell them
-    journal = Journal(tmp_path / "bulk")
+    journal = BulkJournal(tmp_path / "bulk")
     journal.load()
-    assert journal.known("r", list(leaves)) == {}
+    assert journal.find_recorded("r", list(leaves)) == {}
     journal.end("r", bytes(32), leaves)()
     for _ in range(2):
-        assert journal.known("r", [*others, *leaves, *similar]) == leaves
-        assert journal.known("a", list(leaves)) == {}
+        assert journal.find_recorded("r", [*others, *leaves, *similar]) == leaves
+        assert journal.find_recorded("a", list(leaves)) == {}
         journal.close()
-        journal = Journal(tmp_path / "bulk")
+        journal = BulkJournal(tmp_path / "bulk")
         journal.load()
     journal.close()
 
@@ -28,13 +28,13 @@ def test_only_what_is_on_the_ledger_is_known_by_its_side_also_after_a_restart(
 def test_records_are_pending_from_their_submission_until_their_outcome_is_known(
     tmp_path: Path,
 ) -> None:
-    journal = Journal(tmp_path / "bulk")
+    journal = BulkJournal(tmp_path / "bulk")
     journal.load()
     for number in range(3):
         journal.begin("r", bytes([number]) * 32, b"record %d" % number)
     journal.end("r", bytes([1]) * 32, {})()
     journal.close()
-    journal = Journal(tmp_path / "bulk")
+    journal = BulkJournal(tmp_path / "bulk")
     assert journal.pending("r") == {bytes(32): b"record 0", bytes([2]) * 32: b"record 2"}
     assert journal.pending("a") == {}
     journal.close()

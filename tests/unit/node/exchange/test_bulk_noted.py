@@ -17,8 +17,8 @@ from ledger.types import Height, LeafIndex
 from node.credentials.identity import create_identity
 from node.credentials.record_signer import RecordSigner, UnsignedRecord
 from node.exchange.batcher import ACTOR
-from node.exchange.bulk import Bulk
-from node.exchange.bulk_journal import Journal
+from node.exchange.bulk import BulkImporter
+from node.exchange.bulk_journal import BulkJournal
 from node.runtime.notifier import Notifier
 
 ZERO = bytes(32)
@@ -41,7 +41,7 @@ class Ledger(dict[bytes, bytes]):
         self[store_keys.block_key(Height(height))] = (first + 1).to_bytes(8, "big")
         place = first.to_bytes(8, "big") + height.to_bytes(8, "big")
         self[store_keys.record_key(record.record_id)] = place
-        receipts = store_keys.place_of(receipts_list(ZERO))
+        receipts = store_keys.hash_key(receipts_list(ZERO))
         self[store_keys.list_item_key(receipts, number=height - 1)] = record.record_id
 
 
@@ -64,13 +64,13 @@ def author(tmp_path: Path) -> RecordSigner:
 def test_exchanges_are_noted_once_their_block_is_certified(
     tmp_path: Path, author: RecordSigner
 ) -> None:
-    ledger, journal = Ledger(), Journal(tmp_path / "bulk")
+    ledger, journal = Ledger(), BulkJournal(tmp_path / "bulk")
     for height, actor in enumerate(("sidecar", ACTOR, "sidecar", "sidecar"), start=1):
         ledger.add(author, height, actor)
     journal.load()
 
     def noted() -> set[bytes]:
-        return set(journal.known("r", [exchange(height) for height in range(1, 5)]))
+        return set(journal.find_recorded("r", [exchange(height) for height in range(1, 5)]))
 
     async def scene() -> None:
         events, asked = Notifier(height=4, certified_height=2), asyncio.Event()
@@ -81,13 +81,13 @@ def test_exchanges_are_noted_once_their_block_is_certified(
             return committed
 
         node: Any = SimpleNamespace(store=ledger, events=events, read_barrier=read_barrier)
-        bulk = Bulk(node=node, author=author, journal=journal, side="r")
-        await bulk._catch_up()
+        bulk = BulkImporter(node=node, author=author, journal=journal, side="r")
+        await bulk._sync_journal()
         assert noted() == {exchange(1)}
         assert journal.next_leaf("r") == 4
         committed = 3
         asked.clear()
-        catching_up = asyncio.create_task(bulk._catch_up())
+        catching_up = asyncio.create_task(bulk._sync_journal())
         await asked.wait()
         events.certified(3)
         await catching_up
@@ -100,15 +100,15 @@ def test_exchanges_are_noted_once_their_block_is_certified(
 def test_receipts_are_found_at_once_and_indexed_once_their_block_is_certified(
     tmp_path: Path, author: RecordSigner
 ) -> None:
-    ledger, journal = Ledger(), Journal(tmp_path / "bulk")
+    ledger, journal = Ledger(), BulkJournal(tmp_path / "bulk")
     for height in range(1, 4):
         ledger.add(author, height, "sidecar")
     events = Notifier(height=3, certified_height=1)
     node: Any = SimpleNamespace(store=ledger, events=events)
-    bulk = Bulk(node=node, author=author, journal=journal, side="a")
+    bulk = BulkImporter(node=node, author=author, journal=journal, side="a")
     for certified in (1, 3):
         events.certified(certified)
-        assert all(bulk.receipt_record(ZERO, exchange(height)) for height in range(1, 4))
-        assert bulk.receipt_record(ZERO, exchange(4)) is None
-        assert journal.indexed(ZERO) == certified
+        assert all(bulk.find_receipt_record(ZERO, exchange(height)) for height in range(1, 4))
+        assert bulk.find_receipt_record(ZERO, exchange(4)) is None
+        assert journal.indexed_line_count(ZERO) == certified
     journal.close()

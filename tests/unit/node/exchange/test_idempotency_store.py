@@ -54,7 +54,7 @@ def test_an_answer_that_gives_way_while_it_is_written_leaves_nothing(
         await kept._writer.idle()
         chunks = list(kept._store.keys(b"c"))
         await kept.close()
-        assert len(chunks) == sum(kept._chunks.values()) == CHUNKS
+        assert len(chunks) == sum(kept._chunk_counts.values()) == CHUNKS
 
     asyncio.run(scene())
 
@@ -79,7 +79,7 @@ def test_a_small_answer_of_several_chunks_is_kept_whole(tmp_path: Path) -> None:
         )
         await kept.begin(name, entry)
         await kept.finish(name, entry, received)
-        assert [kept.chunk(name, number) for number in range(2)] == chunks
+        assert [kept.read_chunk(name, number) for number in range(2)] == chunks
         received.close()
         await kept.close()
 

@@ -12,8 +12,8 @@ from ledger.attachments import items_root
 from ledger.codec import encode
 from ledger.records import Record
 from ledger.store_keys import ATTACHED
-from node.exchange.receipt_lookup import is_void, judged
-from node.exchange.vault import Unfinished
+from node.exchange.receipt_lookup import is_voided, plan_recovery
+from node.exchange.vault import UnfinishedExchange
 from node.replica import ports
 
 
@@ -56,14 +56,14 @@ def test_only_receipts_neither_acknowledged_nor_voided_are_voided(recorder: Reco
         )
     )
     assert isinstance(outcome, ports.Accepted)
-    under_way = Unfinished(asked.record_id, since)
+    under_way = UnfinishedExchange(asked.record_id, since)
     unfinished = {exchange_id(number): under_way for number in (1, 3, 4, 99)}
-    found = judged(recorder.store, unfinished, department="health")
+    found = plan_recovery(recorder.store, unfinished, department="health")
     assert found == ({exchange_id(3): batch.record_id}, (exchange_id(99),))
-    assert judged(recorder.store, {}, department="health") == ({}, ())
-    assert judged(recorder.store, unfinished, department="housing").to_void == {}
-    later = {exchange_id(3): Unfinished(asked.record_id, recorder.replica.chain.tip.height)}
-    assert judged(recorder.store, later, department="health") == ({}, (exchange_id(3),))
+    assert plan_recovery(recorder.store, {}, department="health") == ({}, ())
+    assert plan_recovery(recorder.store, unfinished, department="housing").to_void == {}
+    later = {exchange_id(3): UnfinishedExchange(asked.record_id, recorder.replica.chain.tip.height)}
+    assert plan_recovery(recorder.store, later, department="health") == ({}, (exchange_id(3),))
     recorder.close()
 
 
@@ -85,7 +85,9 @@ def two_grants(folder: Path) -> tuple[Consortium, Recorder, Record, Record]:
 
 def test_what_another_attaches_under_its_own_grant_decides_nothing(tmp_path: Path) -> None:
     consortium, recorder, asked, others = two_grants(tmp_path)
-    unfinished = {exchange_id(1): Unfinished(asked.record_id, recorder.replica.chain.tip.height)}
+    unfinished = {
+        exchange_id(1): UnfinishedExchange(asked.record_id, recorder.replica.chain.tip.height)
+    }
     batch = receipts(consortium, "health", asked.record_id, range(2))
     recorder.put(batch)
     recorder.put(receipts(consortium, "health", others.record_id, range(10, 12)))
@@ -109,7 +111,7 @@ def test_what_another_attaches_under_its_own_grant_decides_nothing(tmp_path: Pat
             )
         )
         assert isinstance(outcome, ports.Accepted), outcome
-    found = judged(recorder.store, unfinished, department="health")
+    found = plan_recovery(recorder.store, unfinished, department="health")
     assert found == ({exchange_id(1): batch.record_id}, ())
     recorder.close()
 
@@ -151,7 +153,7 @@ def test_the_search_for_a_void_reads_no_items_of_other_grants(tmp_path: Path) ->
     )
     store = Watched(recorder.store)
     for number in range(2):
-        found = is_void(
+        found = is_voided(
             store,
             exchange_id(number),
             grant_id=asked.record_id,

@@ -10,7 +10,7 @@ from support import event_loop
 from ledger.codec import encode
 from ledger.tree import leaf_hash
 from node.exchange.release_fetcher import IncomingTransfer
-from node.exchange.spool import ReleaseHead, Spool, SpoolFull
+from node.exchange.spool import ReleaseHeader, Spool, SpoolFull
 
 CHUNKS = (b"first", b"second", b"third")
 
@@ -22,7 +22,7 @@ def test_an_answer_without_room_ends_its_call_at_once(tmp_path: Path) -> None:
     async def call() -> AsyncGenerator[bytes, None]:
         try:
             hashes = tuple(leaf_hash(chunk) for chunk in CHUNKS)
-            yield encode(ReleaseHead(bytes(32), b"", bytes(32), hashes, None))
+            yield encode(ReleaseHeader(bytes(32), b"", bytes(32), hashes, None))
             for chunk in CHUNKS:
                 yield chunk
         finally:
@@ -32,9 +32,9 @@ def test_an_answer_without_room_ends_its_call_at_once(tmp_path: Path) -> None:
         spool = Spool(tmp_path, bytes_max=1)
         result = spool.begin(owner=("app", "provider"))
         arriving, chunks = IncomingTransfer(result), call()
-        arriving.until_s = inf
+        arriving.deadline_s = inf
         with pytest.raises(SpoolFull):
-            await arriving.take(chunks)
+            await arriving.receive(chunks)
         assert ended
 
     event_loop.run(scene())

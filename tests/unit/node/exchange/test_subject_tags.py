@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from contracts.subjects import proved_tag, subject_tag, tag_proof
+from contracts.subjects import subject_tag, tag_proof, verify_tag_proof
 from ledger.vrf import VrfKey
 from node.exchange import subject_tags
-from node.exchange.subject_tags import CheckedTags
+from node.exchange.subject_tags import TagVerifier
 
 KEY, GRANT = VrfKey(bytes(32)), bytes(32)
 
@@ -25,20 +25,20 @@ def test_proofs_about_many_people_take_one_thread_at_a_time(
         at_work.add(threading.get_ident())
         together.append(len(at_work))
         try:
-            return proved_tag(*proof)
+            return verify_tag_proof(*proof)
         finally:
             at_work.discard(threading.get_ident())
 
-    async def asked(checked: CheckedTags, first: int) -> None:
+    async def asked(checked: TagVerifier, first: int) -> None:
         people = [f"SYN-{number}" for number in range(first, first + 10)]
         proofs = b"".join([tag_proof(KEY, GRANT, each) for each in people])
-        tags = await checked.of(KEY.public_key, GRANT, people, proofs)
+        tags = await checked.verify(KEY.public_key, GRANT, people, proofs)
         assert tags == [subject_tag(KEY, GRANT, each) for each in people]
 
     async def scene() -> None:
-        checked = CheckedTags()
+        checked = TagVerifier()
         await asyncio.gather(*(asked(checked, first) for first in range(0, 60, 10)))
 
-    monkeypatch.setattr(subject_tags, "proved_tag", watched)
+    monkeypatch.setattr(subject_tags, "verify_tag_proof", watched)
     asyncio.run(scene())
     assert len(together) == 60 and max(together) == 1

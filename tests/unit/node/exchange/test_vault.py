@@ -12,13 +12,13 @@ from node.errors import StoreInUse, StoreMissing, Unavailable
 from node.exchange.vault import (
     ConsumerEntry,
     Entry,
-    FieldsAsked,
+    FieldUsage,
+    IndexedAttribute,
     PendingEntry,
     ProviderEntry,
-    Role,
     SubjectsExhausted,
     TagKey,
-    Unfinished,
+    UnfinishedExchange,
     Vault,
     open_vault,
 )
@@ -33,7 +33,7 @@ OTHER = TagKey(b"g" * 32, 1, VrfKey(bytes(32)))
 
 async def keep_key(vault: Vault) -> None:
     """Keeps the key of the subject tags."""
-    await vault.keep_tag_key(KEY.prover.public_key, SEED)
+    await vault.put_tag_key(KEY.prover.public_key, SEED)
 
 
 def provided(query: bytes = b"{}", *fields: str) -> ProviderEntry:
@@ -46,7 +46,7 @@ def keep(vault: Vault, entries: dict[bytes, Entry]) -> None:
 
     async def scene() -> None:
         for exchange_id, entry in entries.items():
-            await vault.keep(exchange_id, entry)
+            await vault.put_entry(exchange_id, entry)
 
     asyncio.run(scene())
 
@@ -56,7 +56,7 @@ def test_entries_come_back_and_cannot_be_read_from_the_files(tmp_path: Path) -> 
     vault = Vault(tmp_path / "vault", identity)
     keep(vault, {b"\x01" * 32: provided(b"planted personal string")})
     asyncio.run(keep_key(vault))
-    proved = vault.tags(KEY, ["SYN-1", "SYN-2"], proofs=True)
+    proved = vault.tag_subjects(KEY, ["SYN-1", "SYN-2"], proofs=True)
     with pytest.raises(StoreInUse):
         Vault(tmp_path / "vault", identity)
     vault.close()
@@ -66,8 +66,8 @@ def test_entries_come_back_and_cannot_be_read_from_the_files(tmp_path: Path) -> 
     again = Vault(tmp_path / "vault", identity)
     assert again.get(b"\x01" * 32) == provided(b"planted personal string")
     assert again.get(b"\x02" * 32) is None
-    assert again.tag_key(KEY.prover.public_key) == SEED and again.tag_key(bytes(32)) is None
-    assert again.tag_proof(KEY.prover.public_key, "SYN-1") == proved[0].proof
+    assert again.get_tag_key(KEY.prover.public_key) == SEED and again.get_tag_key(bytes(32)) is None
+    assert again.get_tag_proof(KEY.prover.public_key, "SYN-1") == proved[0].proof
     again.close()
 
 
@@ -75,7 +75,7 @@ def test_subjects_are_counted_over_a_grants_life_against_the_limit_of_now(tmp_pa
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
 
     def tags(key: TagKey, *people: str, most: int, proofs: bool = False) -> int:
-        return len(vault.tags(key, people, proofs=proofs, subjects_max=most))
+        return len(vault.tag_subjects(key, people, proofs=proofs, subjects_max=most))
 
     assert tags(KEY, "SYN-1", "SYN-2", most=2) == 2
     with pytest.raises(SubjectsExhausted, match="allows 2 subjects in all$"):
@@ -93,12 +93,12 @@ def test_subjects_are_counted_over_a_grants_life_against_the_limit_of_now(tmp_pa
 
 def test_a_tag_is_computed_once_and_its_proof_when_somebody_wants_it(tmp_path: Path) -> None:
     vault = Vault(tmp_path / "vault", create_identity(tmp_path / "keys"))
-    [plain] = vault.tags(KEY, ["SYN-1"], proofs=False)
+    [plain] = vault.tag_subjects(KEY, ["SYN-1"], proofs=False)
     assert plain == (subject_tag(KEY.prover, KEY.grant_id, "SYN-1"), b"")
-    assert vault.tag_proof(KEY.prover.public_key, "SYN-1") is None
-    [proved] = vault.tags(KEY, ["SYN-1"], proofs=True)
+    assert vault.get_tag_proof(KEY.prover.public_key, "SYN-1") is None
+    [proved] = vault.tag_subjects(KEY, ["SYN-1"], proofs=True)
     assert proved == (plain.tag, tag_proof(KEY.prover, KEY.grant_id, "SYN-1"))
-    [other] = vault.tags(OTHER, ["SYN-1"], proofs=False)
+    [other] = vault.tag_subjects(OTHER, ["SYN-1"], proofs=False)
     assert other.tag == subject_tag(OTHER.prover, KEY.grant_id, "SYN-1") != plain.tag
     vault.close()
 
@@ -109,14 +109,14 @@ def test_the_exchanges_of_both_sides_are_listed_and_nothing_else(tmp_path: Path)
         b"g" * 32, bytes(32), "A-17", bytes(32), "app", "P-1", bytes(32), b"{}", ("name",)
     )
     keep(vault, {b"\x01" * 32: provided(), b"\x02" * 32: received, b"\x03" * 32: provided()})
-    vault.tags(KEY, ["SYN-1"], proofs=True)
+    vault.tag_subjects(KEY, ["SYN-1"], proofs=True)
     contents = [provided(), received, provided()]
     ids = [bytes([number]) * 32 for number in (1, 2, 3)]
     assert list(vault.exchanges()) == list(zip(ids, contents, strict=True))
-    roles: dict[Role, str] = {"case": "A-17", "actor": "P-1"}
+    roles: dict[IndexedAttribute, str] = {"case": "A-17", "actor": "P-1"}
     for role, value in roles.items():
-        assert list(vault.requested(role, value)) == [(b"\x02" * 32, received)]
-        assert list(vault.requested(role, "A-1")) == []
+        assert list(vault.find_requests(role, value)) == [(b"\x02" * 32, received)]
+        assert list(vault.find_requests(role, "A-1")) == []
     vault.close()
 
 
@@ -131,7 +131,7 @@ def test_exchanges_are_listed_from_any_place_without_those_before(
     read: list[bytes] = []
     get = vault.get
     monkeypatch.setattr(vault, "get", lambda name: read.append(name) or get(name))
-    found = [name for name, _ in vault.requested("case", "A-17", after=b"\x2e" * 32)]
+    found = [name for name, _ in vault.find_requests("case", "A-17", after=b"\x2e" * 32)]
     assert found == read == [bytes([number]) * 32 for number in (47, 48, 49)]
     vault.close()
 
@@ -139,7 +139,7 @@ def test_exchanges_are_listed_from_any_place_without_those_before(
 def begun(number: int, *fields: str) -> PendingEntry:
     """An exchange that asks for these fields."""
     entry = provided(b"{}", *fields)
-    unfinished = Unfinished(entry.grant_id, 0)
+    unfinished = UnfinishedExchange(entry.grant_id, 0)
     return PendingEntry(bytes([number]) * 32, unfinished, entry, 1_000 * number)
 
 
@@ -152,14 +152,14 @@ def test_the_first_request_for_each_field_of_a_grant_is_kept(tmp_path: Path) -> 
     grant_id = b"g" * 32
     identity = create_identity(tmp_path / "keys")
     vault = Vault(tmp_path / "vault", identity)
-    assert vault.fields_asked(grant_id) is None
+    assert vault.get_field_usage(grant_id) is None
     asyncio.run(begin(vault, begun(1, "name"), begun(2, "name", "born")))
     vault.close()
     again = Vault(tmp_path / "vault", identity)
     asyncio.run(begin(again, begun(3, "born"), begun(4, "income")))
     first = {"name": (1_000, 0), "born": (2_000, 1), "income": (4_000, 3)}
-    assert again.fields_asked(grant_id) == FieldsAsked(4, first)
-    assert again.fields_asked(b"h" * 32) is None
+    assert again.get_field_usage(grant_id) == FieldUsage(4, first)
+    assert again.get_field_usage(b"h" * 32) is None
     again.close()
 
 
@@ -174,7 +174,7 @@ def test_a_field_is_kept_with_the_next_request_if_the_disk_was_full(
         patched.setattr(vault._writer, "_write", full)
         asyncio.run(begin(vault, begun(1, "name")))
     asyncio.run(begin(vault, begun(2, "name")))
-    assert vault.fields_asked(b"g" * 32) == FieldsAsked(1, {"name": (2_000, 0)})
+    assert vault.get_field_usage(b"g" * 32) == FieldUsage(1, {"name": (2_000, 0)})
     vault.close()
 
 
@@ -193,11 +193,11 @@ def test_a_vault_that_was_there_is_not_begun_anew_unasked(tmp_path: Path) -> Non
     keys, path = tmp_path / "keys", tmp_path / "vault"
     identity, alarms = create_identity(keys), Alarms()
     vault = open_vault(path, identity, keys=keys, alarms=alarms)
-    vault.tags(KEY, ["SYN-1"], proofs=True)
+    vault.tag_subjects(KEY, ["SYN-1"], proofs=True)
     vault.close()
     path.rename(tmp_path / "elsewhere")
     with pytest.raises(StoreMissing, match=str(path)) as raised:
         open_vault(path, identity, keys=keys, alarms=alarms)
-    assert "mounted" in raised.value.remedy and "empty folder" in raised.value.remedy
+    assert "mounted" in raised.value.remedy and "empty directory" in raised.value.remedy
     path.mkdir()
     open_vault(path, identity, keys=keys, alarms=alarms).close()

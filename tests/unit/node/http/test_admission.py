@@ -21,7 +21,7 @@ from node.http.admission import LARGE_BODY_BYTES, ConcurrencyLimiter
 from node.http.problems import Problem
 from node.http.routes import exchanges
 from node.server.app import make_app
-from node.server.wiring import running
+from node.server.wiring import run_node
 
 EXCHANGE = {"grant_id": "0" * 64, "purpose": "dpv:Marketing", "case": "A", "query": {}}
 
@@ -33,9 +33,9 @@ def run_as_app(tmp_path: Path, test: Callable[[httpx2.AsyncClient], Awaitable[No
 
     async def main() -> None:
         async with (
-            running(load_config(folder / "node.toml")) as service,
+            run_node(load_config(folder / "node.toml")) as department,
             httpx2.AsyncClient(
-                transport=httpx2.ASGITransport(make_app(service)),
+                transport=httpx2.ASGITransport(make_app(department)),
                 base_url="http://node",
                 headers={"Authorization": f"Bearer {secret}", "Content-Type": "application/json"},
             ) as client,
@@ -115,10 +115,10 @@ def test_large_bodies_have_their_own_limit(tmp_path: Path, monkeypatch: pytest.M
 def test_invalid_json_is_explained(tmp_path: Path) -> None:
     async def test(client: httpx2.AsyncClient) -> None:
         for body, detail in (
-            ('{"case": ', "body.9: the JSON is malformed after this many characters"),
-            ('{"case": "A", "case": "B"}', "names 'case' twice"),
+            ('{"case": ', "body.9: malformed JSON at this offset"),
+            ('{"case": "A", "case": "B"}', "repeats the member 'case'"),
             ("[" * 40 + "]" * 40, "nested too deeply"),
-            (json.dumps(EXCHANGE | {"dry_run": True}), "it belongs in the address, as ?dry_run="),
+            (json.dumps(EXCHANGE | {"dry_run": True}), "this belongs in the URL, as ?dry_run="),
             ("", "body.grant_id"),
         ):
             response = await client.post("/v1/exchanges", content=body)
@@ -144,7 +144,7 @@ def test_token_revoked_during_an_exchange_gets_no_rows(
         assert response.status_code == 401
         assert "personal data" not in response.text
 
-    monkeypatch.setattr(exchanges, "grant", lambda *_: Mock(grant_id=bytes(32)))
-    monkeypatch.setattr(exchanges, "_page", page)
+    monkeypatch.setattr(exchanges, "get_grant", lambda *_: Mock(grant_id=bytes(32)))
+    monkeypatch.setattr(exchanges, "_get_page", page)
     monkeypatch.setattr(Consumer, "exchange", exchange)
     run_as_app(tmp_path, test)

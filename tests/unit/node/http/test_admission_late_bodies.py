@@ -12,10 +12,10 @@ from support import event_loop
 from support.in_process_cluster import founded
 
 from node.config import load_config
-from node.console.sessions import COOKIE
+from node.console.sessions import SESSION_COOKIE
 from node.credentials.tokens import Tokens
 from node.server.app import make_app
-from node.server.wiring import running
+from node.server.wiring import run_node
 
 OFFER = {
     "name": "trees",
@@ -71,9 +71,9 @@ def test_a_token_that_is_revoked_before_its_body_comes_writes_nothing(
     folder, secret, revoke = with_steward(tmp_path, revoked)
 
     async def scene() -> None:
-        async with running(load_config(folder / "node.toml")) as service:
+        async with run_node(load_config(folder / "node.toml")) as department:
             headers, body = {"authorization": f"Bearer {secret}"}, json.dumps(OFFER).encode()
-            answer = await post(make_app(service), "/v1/datasets", headers, body, revoke)
+            answer = await post(make_app(department), "/v1/datasets", headers, body, revoke)
             assert answer[0] == status, answer
 
     event_loop.run(scene())
@@ -86,11 +86,11 @@ def test_a_session_that_ends_before_its_form_comes_has_to_sign_in(
     folder, secret, revoke = with_steward(tmp_path, revoked)
 
     async def scene() -> None:
-        async with running(load_config(folder / "node.toml")) as service:
-            app, path = make_app(service), "/console/waiting"
+        async with run_node(load_config(folder / "node.toml")) as department:
+            app, path = make_app(department), "/console/inbox"
             _, headers, _ = await post(app, path, FORM, f"secret={secret}".encode())
             cookie = headers[b"set-cookie"].decode().partition(";")[0]
-            assert cookie.startswith(COOKIE)
+            assert cookie.startswith(SESSION_COOKIE)
             _, _, page = await post(app, path, FORM | {"cookie": cookie}, b"title=Trees", revoke)
             assert (b'name="secret"' in page) == signs_in
 

@@ -7,13 +7,13 @@ from pyshacl import validate
 from rdflib import Graph
 
 from contracts.catalogue import Dataset, DatasetOffer, Description, Field
-from node.http.dcat import Offered, describe
+from node.http.dcat import CatalogueEntry, build_graph
 
 
-def offered(name: str, **terms: str) -> Offered:
+def offered(name: str, **terms: str) -> CatalogueEntry:
     offer = DatasetOffer(name, terms["classification"], terms["sharing"], authoritative=True)
     fields = (Field("name", "text", "full name"), Field("born", "date", ""))
-    return Offered(
+    return CatalogueEntry(
         Dataset(
             publisher="civil-affairs",
             offer=offer,
@@ -48,7 +48,7 @@ def test_it_is_valid(shapes: Graph, form: str) -> None:
         offered("roads", classification="public", sharing="open"),
         offered("files", classification="sensitive", sharing="closed"),
     )
-    written = describe("Example City", "https://node.example", datasets).serialize(format=form)
+    written = build_graph("Example City", "https://node.example", datasets).serialize(format=form)
     read = Graph().parse(data=written, format=form)
     conforms, _, report = validate(read, shacl_graph=shapes, allow_warnings=True)
     assert conforms, report

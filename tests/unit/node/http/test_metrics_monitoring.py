@@ -15,9 +15,9 @@ from support.in_process_cluster import founded
 from support.requirements import needs_tool
 
 from node.config import load_config
-from node.http.metrics import exposition
+from node.http.metrics import render_metrics
 from node.peers.tls import own_certificate
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks.health_checks import BACKUP_FILE
 
 MONITORING = Path(__file__).resolve().parents[4] / "docker" / "monitoring"
@@ -28,10 +28,10 @@ FIRING = {
     "ConcordatNotReady": ("concordat_ready", "0"),
     "ConcordatRecordsRefused": ('concordat_check_state{check="ledger"}', "2"),
     "ConcordatCheckFailed": ('concordat_check_state{check="keys"}', "2"),
-    "ConcordatClockWrong": ("concordat_clock_ahead_seconds", "-5"),
+    "ConcordatClockSkew": ("concordat_clock_skew_seconds", "-5"),
     "ConcordatSourceDown": ('concordat_source_up{dataset="flats"}', "0"),
-    "ConcordatDepartmentAway": ('concordat_peers_connected{department="health"}', "0"),
-    "ConcordatDiskFills": ('concordat_disk_free_bytes{folder="data"}', "9000000-5000"),
+    "ConcordatDepartmentUnreachable": ('concordat_peers_connected{department="health"}', "0"),
+    "ConcordatDiskFillingUp": ('concordat_disk_free_bytes{directory="data"}', "9000000-5000"),
     "ConcordatTokenExpires": ('concordat_token_expires_timestamp_seconds{token="a"}', "200000"),
     "ConcordatCertificateExpires": ("concordat_certificate_expires_timestamp_seconds", "200000"),
     "ConcordatBackupOld": ('concordat_check_state{check="backup"}', "1"),
@@ -49,10 +49,10 @@ QUIET = {
     "concordat_ready": "1",
     'concordat_check_state{check="keys"}': "1",
     'concordat_check_state{check="backup"}': "0",
-    "concordat_clock_ahead_seconds": "0",
+    "concordat_clock_skew_seconds": "0",
     'concordat_source_up{dataset="flats"}': "1",
     'concordat_peers_connected{department="health"}': "1",
-    'concordat_disk_free_bytes{folder="data"}': "9000000",
+    'concordat_disk_free_bytes{directory="data"}': "9000000",
     'concordat_token_expires_timestamp_seconds{token="a"}': "2000000",
     QUICK: "0+60",
     'concordat_certification_seconds_bucket{le="+Inf"}': "0+60",
@@ -82,10 +82,10 @@ def metrics() -> str:
         (folder / "node.toml").write_text(text.replace("[http]", tls))
         (folder / "spool").mkdir()
         (folder / "spool" / BACKUP_FILE).write_text("1")
-        async with running(load_config(folder / "node.toml")) as service:
-            while service.health.facts.backup_ms is None:
+        async with run_node(load_config(folder / "node.toml")) as department:
+            while department.health.facts.backup_ms is None:
                 await asyncio.sleep(0.01)
-            return exposition(service).decode()
+            return render_metrics(department).decode()
 
     with TemporaryDirectory() as folder:
         return event_loop.run(read(founded(Path(folder) / "node")))

@@ -9,7 +9,7 @@ from typing import Any
 import httpx2
 from support.openapi import APP, DESCRIBED
 
-from node.http.openapi import OPEN
+from node.http.openapi import PUBLIC_PATHS
 
 OPERATIONS: dict[str, dict[str, Any]] = {
     f"{verb} {path}": operation
@@ -23,7 +23,7 @@ def test_every_operation_has_a_short_id_of_its_own_and_says_who_may_call() -> No
     assert max(ids.values()) == 1 and all(len(each) <= 24 for each in ids)
     assert DESCRIBED["security"] == [{"token": []}]
     without = [name.split()[1] for name, each in OPERATIONS.items() if each.get("security") == []]
-    assert sorted(without) == sorted(OPEN)
+    assert sorted(without) == sorted(PUBLIC_PATHS)
 
 
 def test_problems_have_one_schema_and_every_answer_a_content() -> None:

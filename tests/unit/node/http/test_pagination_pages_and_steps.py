@@ -17,10 +17,10 @@ from ledger import store_keys
 from ledger.blocks import BlockHeader, VoterSets
 from ledger.types import Height, LeafIndex
 from node.credentials.tokens import Token, Tokens
-from node.http.pagination import PAGE_ROWS_MAX, page
+from node.http.pagination import PAGE_ROWS_MAX, paginate
 from node.http.routes import events as streams
 from node.http.routes import exchanges
-from node.http.routes.events import HEARTBEAT, STEP_LEAVES, EventStep, Position, read_step
+from node.http.routes.events import BATCH_LEAVES, HEARTBEAT, EventBatch, Position, read_batch
 from node.http.schemas.sharing import ExchangeSummary
 from node.runtime.notifier import Notifier
 from node.storage.leveldb import StateView
@@ -49,7 +49,7 @@ def test_a_list_whose_filter_nothing_fits_is_read_in_short_pages() -> None:
     cursor, pages = None, 0
     while pages == 0 or cursor is not None:
         before = store.looked_at
-        items, cursor = page(
+        items, cursor = paginate(
             SERVICE, StateView(store), b"grant/", cursor, 5, lambda key, _: rare(key)
         )
         assert store.looked_at - before <= PAGE_ROWS_MAX + 1
@@ -59,17 +59,17 @@ def test_a_list_whose_filter_nothing_fits_is_read_in_short_pages() -> None:
 
 def test_a_page_has_no_more_items_than_the_node_allows() -> None:
     view = StateView(Store({b"grant/%d" % number: b"" for number in range(9)}))
-    items, cursor = page(SERVICE, view, b"grant/", None, 10_000, lambda key, _: key)
+    items, cursor = paginate(SERVICE, view, b"grant/", None, 10_000, lambda key, _: key)
     assert len(items) == 5 and cursor is not None
 
 
 def test_a_list_is_found_whatever_the_last_byte_of_its_place() -> None:
     grant_id = "f5ca38f748a1d6eaf726b8a42fb575c3c71f1864a8143301782de13da2d9202b"
-    place = store_keys.place_of(receipts_list(bytes.fromhex(grant_id)))
+    place = store_keys.hash_key(receipts_list(bytes.fromhex(grant_id)))
     assert place[-1] == 255
     store = Store({store_keys.list_item_key(place, number=0): b"a record"})
     prefix = store_keys.LIST_ITEM + place
-    found = page(SERVICE, StateView(store), prefix, None, 5, lambda _, value: value)
+    found = paginate(SERVICE, StateView(store), prefix, None, 5, lambda _, value: value)
     assert found == ([b"a record"], None)
 
 
@@ -85,12 +85,12 @@ def test_a_page_of_exchanges_reads_few_entries_of_others(monkeypatch: pytest.Mon
     def shown(_: object, exchange_id: bytes, __: object) -> ExchangeSummary:
         return ExchangeSummary.model_construct(exchange_id=exchange_id.hex())
 
-    monkeypatch.setattr(exchanges, "_asked", shown)
+    monkeypatch.setattr(exchanges, "_summarize", shown)
     service: Any = SimpleNamespace(vault=SimpleNamespace(requested=entries), node=MagicMock())
     after, pages, found = b"", 0, []
     while pages == 0 or after:
         read.clear()
-        part = exchanges.requested(
+        part = exchanges.search_exchanges(
             service, Token("ours", "app", "", 0), "A-17", None, after=after, limit=5
         )
         assert len(read) <= PAGE_ROWS_MAX + 1
@@ -135,14 +135,14 @@ def ledger() -> Store:
     return store
 
 
-def steps(store: Store, position: Position, kind: str | None = None) -> Iterator[EventStep]:
+def steps(store: Store, position: Position, kind: str | None = None) -> Iterator[EventBatch]:
     """Steps up to block 39, which is the last that is certified."""
     while position.height <= 39:
         before = store.looked_at
-        step = read_step(store, position, 39, kind)
-        assert store.looked_at - before <= STEP_LEAVES + 1
+        step = read_batch(store, position, 39, kind)
+        assert store.looked_at - before <= BATCH_LEAVES + 1
         yield step
-        position = step.then
+        position = step.next_position
 
 
 def ids(text: str) -> list[str]:
@@ -151,7 +151,7 @@ def ids(text: str) -> list[str]:
 
 def test_a_stream_shows_every_record_once_however_its_steps_fall(ledger: Store) -> None:
     taken = list(steps(ledger, Position(1, 0)))
-    assert len(taken) > 1 and taken[-1].then == Position(40, 0)
+    assert len(taken) > 1 and taken[-1].next_position == Position(40, 0)
     every = [f"{height}/{place}" for height in range(1, 40) for place in range(height - 1)]
     assert ids("".join(step.text for step in taken)) == every
 
@@ -170,9 +170,9 @@ def test_a_stream_resumes_within_a_block_and_behind_its_end(ledger: Store, place
 
 
 def test_a_step_that_could_not_be_read_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    step = EventStep("", Position(2, 0))
+    step = EventBatch("", Position(2, 0))
     reading = MagicMock(side_effect=[OSError("the disk"), step])
-    monkeypatch.setattr(streams, "read_step", reading)
+    monkeypatch.setattr(streams, "read_batch", reading)
 
     async def scene() -> None:
         steps = streams.EventFeed(MagicMock())
@@ -196,7 +196,7 @@ def test_a_stream_ends_once_its_token_counts_no_more(
     clock.now_ms.return_value = 4
     events = Notifier(height=9, certified_height=9 if flows else 0)
     service: Any = SimpleNamespace(node=SimpleNamespace(clock=clock, events=events), tokens=tokens)
-    steps: Any = SimpleNamespace(read=AsyncMock(return_value=EventStep("text", Position(1, 0))))
+    steps: Any = SimpleNamespace(read=AsyncMock(return_value=EventBatch("text", Position(1, 0))))
 
     async def scene() -> None:
         assert token is not None

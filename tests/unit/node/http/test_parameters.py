@@ -47,9 +47,9 @@ def test_a_misspelt_query_is_refused_with_those_that_the_route_takes(verb: str, 
     ]
     refused = answer(verb, f"{path}?dryrun=true")
     assert refused.status_code == 422
-    (fault,) = refused.json()["faults"]
+    (fault,) = refused.json()["errors"]
     assert fault["field"] == "query.dryrun"
-    assert all(name in fault["fault"] for name in known)
+    assert all(name in fault["message"] for name in known)
 
 
 def test_the_examples_of_the_documentation_name_queries_that_exist() -> None:

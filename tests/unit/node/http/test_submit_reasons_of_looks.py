@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.http.submit import _repeats
+from node.http.submit import _contains_secret
 
 SEEN = ("A-17", "official-7", {"id_number": {"in": ["SYN-0001", 3800108]}, "name": "王小明"})
 
@@ -20,11 +20,11 @@ SEEN = ("A-17", "official-7", {"id_number": {"in": ["SYN-0001", 3800108]}, "name
     ],
 )
 def test_a_reason_that_repeats_what_was_seen_is_noticed(reason: str) -> None:
-    assert _repeats(reason, SEEN)
+    assert _contains_secret(reason, SEEN)
 
 
 @pytest.mark.parametrize(
     "reason", ["yearly audit", "SYN-00012", "case 17", "小区投诉", "id_number"]
 )
 def test_any_other_reason_stays(reason: str) -> None:
-    assert not _repeats(reason, SEEN)
+    assert not _contains_secret(reason, SEEN)

@@ -15,7 +15,7 @@ from node.peers.frames import close
 from node.peers.send_queue import PeerConnection
 from node.peers.streams import close_gently
 from node.peers.tls import make_context
-from node.replica.messages import CertificateAnnouncement, Cosignatures, stale_kind
+from node.replica.messages import CertificateAnnouncement, Cosignatures, coalescing_key
 from unit.node.peers.loopback import node_id, tls_key, tls_seed
 
 LIMITS = PeerLimits(queue_messages_max=4, queue_bytes_max=1_000, bulk_bytes_min=100)
@@ -85,12 +85,16 @@ def test_a_message_may_find_no_room_in_spite_of_what_is_let_go() -> None:
 
 def test_what_a_newer_message_makes_stale() -> None:
     append = messages.Append(1, 0, 0, (), 0)
-    assert stale_kind(append) == stale_kind(messages.SnapshotOffer(1, 0, 0, bytes(32))) == "append"
-    assert stale_kind(messages.AppendReply(1, 0, bytes(32))) == "append answer"
-    assert stale_kind(CertificateAnnouncement(b"")) == "certificate"
+    assert (
+        coalescing_key(append)
+        == coalescing_key(messages.SnapshotOffer(1, 0, 0, bytes(32)))
+        == "append"
+    )
+    assert coalescing_key(messages.AppendReply(1, 0, bytes(32))) == "append reply"
+    assert coalescing_key(CertificateAnnouncement(b"")) == "certificate"
     signed = SignedCheckpoint(1, 1, bytes(32), 0, bytes(64))
     for kept in (Cosignatures((signed,)), messages.ReadReply(1, 1, 1), messages.VoteReply(1, True)):
-        assert stale_kind(kept) == ""
+        assert coalescing_key(kept) == ""
 
 
 def test_a_connection_that_is_ending_already_can_be_ended_at_once() -> None:

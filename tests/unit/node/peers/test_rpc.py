@@ -161,7 +161,7 @@ async def test_twenty_megabytes_arrive_whole_and_in_order() -> None:
 async def test_an_answer_ends_where_it_is_longer_than_its_caller_allows() -> None:
     async with consumer_and_provider() as (a, b, provider):
         chunks = a.network.call(b.id, "bulk", b"", timeout_s=20)
-        with pytest.raises(RpcError, match="malformed-answer"):
+        with pytest.raises(RpcError, match="malformed-response"):
             await whole(chunks, 2 * CHUNK_BYTES)
         await provider.closed.acquire()
 

@@ -7,7 +7,7 @@ import pytest
 
 from node.exchange.vault import ConsumerEntry
 from node.privacy import access_log, usage_index
-from node.privacy.access_log import AccessLogService, UseDetails
+from node.privacy.access_log import AccessDetails, AccessLogService
 from node.privacy.usage_index import UsageIndexer
 
 DAY_MS = 24 * 3_600_000
@@ -23,8 +23,8 @@ def test_a_leader_that_dates_its_blocks_too_late_discloses_no_deferred_use(
     )
     block = SimpleNamespace(time_ms=3 * DAY_MS)
     deferred = SimpleNamespace(disclosed_from_ms=2 * DAY_MS)
-    monkeypatch.setattr(access_log, "grant", lambda *_: deferred)
-    monkeypatch.setattr(access_log, "people_named", lambda *_: {"Ada"})
+    monkeypatch.setattr(access_log, "get_grant", lambda *_: deferred)
+    monkeypatch.setattr(access_log, "queried_subjects", lambda *_: {"Ada"})
     for name, found in (("find_header", 7), ("read_leaf", b""), ("parse_block_header", block)):
         monkeypatch.setattr(usage_index, name, lambda *_, it=found: it)
     node: Any = SimpleNamespace(
@@ -36,9 +36,9 @@ def test_a_leader_that_dates_its_blocks_too_late_discloses_no_deferred_use(
     )
     vault: Any = SimpleNamespace(get=lambda _: SECRET)
     here: Any = SimpleNamespace(_node=node, _vault=vault)
-    assert AccessLogService.told(here, [bytes(32)], frozenset({"Ada"})) == [None]
+    assert AccessLogService.get_details(here, [bytes(32)], frozenset({"Ada"})) == [None]
     assert UsageIndexer.settled_ms(here) == DAY_MS, "no index goes further"
     own.now_ms = lambda: 2 * DAY_MS
-    assert AccessLogService.told(here, [bytes(32)], frozenset({"Ada"})) == [
-        UseDetails("A-17", False, False)
+    assert AccessLogService.get_details(here, [bytes(32)], frozenset({"Ada"})) == [
+        AccessDetails("A-17", False, False)
     ]

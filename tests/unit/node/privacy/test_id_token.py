@@ -20,11 +20,11 @@ from ledger.codec import encode
 from node.exchange.errors import SignInRefused
 from node.privacy import id_token
 from node.privacy.id_token import (
-    LOOKS_MAX,
-    LOOKS_MS,
+    LOOKUPS_MAX,
+    RATE_WINDOW_MS,
     LookupRateLimiter,
     VerifiedSubject,
-    signed_in,
+    verify_id_token,
 )
 
 ADA = "SYN-0001"
@@ -45,13 +45,13 @@ def taken(
     token: str, *, portal: str = id_tokens.PORTAL, issuer: Issuer | None = None
 ) -> VerifiedSubject:
     ledger = Ledger(issuer or id_tokens.issuer())
-    return signed_in(ledger, token, portal=portal, now_ms=time.time_ns() // 1_000_000)
+    return verify_id_token(ledger, token, portal=portal, now_ms=time.time_ns() // 1_000_000)
 
 
 @pytest.mark.parametrize("algorithm", id_tokens.KEYS)
 def test_each_algorithm_of_an_issuer_counts(algorithm: str) -> None:
     found = taken(id_tokens.token(ADA, algorithm=algorithm))
-    assert (found.identifiers, found.until_ms) == ((ADA,), None)
+    assert (found.identifiers, found.represents_until_ms) == ((ADA,), None)
 
 
 def test_a_person_has_her_former_numbers_too() -> None:
@@ -62,12 +62,13 @@ def test_a_representative_sees_the_list_of_the_one_whom_she_represents() -> None
     now = int(time.time())
     until = now + 60
     found = taken(id_tokens.token(ADA, represents={"number": "SYN-0003", "until": until}))
-    assert (found.identifiers, found.until_ms) == (("SYN-0003",), until * 1_000)
-    assert found.by == taken(id_tokens.token(ADA)).by
-    assert found.ends_ms == until * 1_000
+    assert (found.identifiers, found.represents_until_ms) == (("SYN-0003",), until * 1_000)
+    assert found.principal == taken(id_tokens.token(ADA)).principal
+    assert found.expires_ms == until * 1_000
     longer = {"number": "SYN-0003", "until": until + 86_400}
     assert (
-        taken(id_tokens.token(ADA, auth_time=now, represents=longer)).ends_ms == (now + 600) * 1_000
+        taken(id_tokens.token(ADA, auth_time=now, represents=longer)).expires_ms
+        == (now + 600) * 1_000
     )
 
 
@@ -118,10 +119,10 @@ FALSE: dict[str, tuple[Callable[[], str], str]] = {
     "a time that is none": (lambda: id_tokens.token(ADA, auth_time=True), "sign-in-refused"),
     "a sign-in of an hour ago": (
         lambda: id_tokens.token(ADA, auth_time=int(time.time()) - 3_600),
-        "sign-in-old",
+        "sign-in-expired",
     ),
-    "a token that has ended": (lambda: id_tokens.token(ADA, **_at(-600)), "sign-in-old"),
-    "a token of tomorrow": (lambda: id_tokens.token(ADA, **_at(86_400)), "sign-in-old"),
+    "a token that has ended": (lambda: id_tokens.token(ADA, **_at(-600)), "sign-in-expired"),
+    "a token of tomorrow": (lambda: id_tokens.token(ADA, **_at(86_400)), "sign-in-expired"),
 }
 
 
@@ -137,7 +138,7 @@ def test_a_sign_in_counts_no_more_once_the_issuers_keys_are_replaced() -> None:
     old = id_tokens.token(ADA)
     assert taken(old).identifiers == (ADA,)
     for issuer in (id_tokens.issuer(OTHER), id_tokens.issuer(id_tokens.KEYS["RS256"])):
-        with pytest.raises(SignInRefused, match="no key of its issuer"):
+        with pytest.raises(SignInRefused, match="not signed by a current key"):
             taken(old, issuer=issuer)
 
 
@@ -171,12 +172,12 @@ def test_whatever_an_issuer_signs_is_taken_or_refused(changes: dict[str, Any]) -
 
 def test_a_person_may_look_again_an_hour_after_her_first_look() -> None:
     looks = LookupRateLimiter()
-    assert [looks.take("ada", 5) for _ in range(LOOKS_MAX)] == [0] * LOOKS_MAX
-    assert looks.take("ada", 1_005) == LOOKS_MS - 1_000
-    assert looks.take("ben", 1_005) == 0
-    assert looks.take("ada", 5 + LOOKS_MS) == 0
+    assert [looks.acquire("ada", 5) for _ in range(LOOKUPS_MAX)] == [0] * LOOKUPS_MAX
+    assert looks.acquire("ada", 1_005) == RATE_WINDOW_MS - 1_000
+    assert looks.acquire("ben", 1_005) == 0
+    assert looks.acquire("ada", 5 + RATE_WINDOW_MS) == 0
 
 
 def test_a_token_is_as_long_as_a_request_can_carry() -> None:
-    with pytest.raises(SignInRefused, match="no ID token"):
-        taken(id_tokens.token("SYN-" + "0" * id_token.SIGN_IN_MAX))
+    with pytest.raises(SignInRefused, match="not an ID token"):
+        taken(id_tokens.token("SYN-" + "0" * id_token.ID_TOKEN_LENGTH_MAX))

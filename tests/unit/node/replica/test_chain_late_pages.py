@@ -8,7 +8,7 @@ from support.leveldb_ledger import Recorder, dataset
 from audit.sources.directory import DirectorySource
 from audit.verify.verifier import Verifier
 from ledger import store_keys
-from ledger.state_tree import StateTree, newest_tree
+from ledger.state_tree import StateTree, open_latest_tree
 from ledger.types import Height
 from node.replica.errors import StoreCorrupt, StoreTooNew
 from node.replica.ports import Batch, Watermark
@@ -25,7 +25,7 @@ def rows(store: LevelStore, prefix: bytes) -> dict[bytes, bytes]:
 
 def grown(folder: Path, *, late_max: int, rounds: int) -> Recorder:
     """A ledger whose node was started again after every round."""
-    recorder = Recorder(folder, settings=ReplicaSettings(late_max=late_max))
+    recorder = Recorder(folder, settings=ReplicaSettings(dirty_pages_max=late_max))
     for number in range(rounds):
         for each in range(PER_BLOCK):
             recorder.put(dataset(recorder.consortium, "health", f"set-{number}-{each}"))
@@ -39,7 +39,7 @@ def test_a_ledger_is_the_same_whenever_its_pages_are_written(tmp_path: Path, lat
     tip = recorder.replica.chain.tip
     state = {key[1:]: value for key, value in rows(recorder.store, store_keys.STATE_VALUE).items()}
     assert StateTree(lambda _: None).update(state).root == tip.state_root
-    assert newest_tree(recorder.store.get, Height(tip.height)).root() == tip.state_root
+    assert open_latest_tree(recorder.store.get, Height(tip.height)).root() == tip.state_root
     waiting = rows(recorder.store, store_keys.CHANGED)
     assert len(waiting) < late_max
     assert (len(waiting) == tip.height) is (late_max == 1_000)
@@ -73,7 +73,7 @@ def test_a_store_that_another_version_wrote_is_not_opened(tmp_path: Path) -> Non
     damaged(recorder, {store_keys.FORMAT_MARK: b"concordat-store/99"}, ())
     with pytest.raises(StoreTooNew, match="layout 99") as later:
         recorder.reopen()
-    assert "Install that version again" in later.value.remedy
+    assert "Reinstall that version" in later.value.remedy
     damaged(recorder, {store_keys.FORMAT_MARK: b"?"}, ())
     with pytest.raises(StoreCorrupt, match="does not say"):
         recorder.reopen()

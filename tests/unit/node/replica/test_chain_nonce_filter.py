@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from ledger import store_keys
-from node.replica.nonce_filter import READ_AT_ONCE, NonceFilter
+from node.replica.nonce_filter import LOAD_BATCH_SIZE, NonceFilter
 
 
 class Stored:
@@ -30,11 +30,13 @@ def keys(first: int, number: int) -> list[bytes]:
     ]
 
 
-@pytest.mark.parametrize("stored", [0, 1, READ_AT_ONCE - 1, READ_AT_ONCE, 2 * READ_AT_ONCE + 7])
+@pytest.mark.parametrize(
+    "stored", [0, 1, LOAD_BATCH_SIZE - 1, LOAD_BATCH_SIZE, 2 * LOAD_BATCH_SIZE + 7]
+)
 def test_nothing_is_new_before_all_that_is_stored_was_read(stored: int) -> None:
     used, unused = keys(0, stored), keys(10_000, 200)
     seen = NonceFilter(Stored(used), size_bytes=1 << 16)
-    for _ in range(stored // READ_AT_ONCE + 1):
+    for _ in range(stored // LOAD_BATCH_SIZE + 1):
         assert not any(map(seen.is_new, unused))
         seen.load()
     assert not any(map(seen.is_new, used))
@@ -42,7 +44,7 @@ def test_nothing_is_new_before_all_that_is_stored_was_read(stored: int) -> None:
 
 
 def test_what_is_accepted_while_the_store_is_read_is_used() -> None:
-    seen = NonceFilter(Stored(keys(0, 2 * READ_AT_ONCE)), size_bytes=1 << 16)
+    seen = NonceFilter(Stored(keys(0, 2 * LOAD_BATCH_SIZE)), size_bytes=1 << 16)
     accepted = keys(50_000, 10)
     for key in accepted:
         seen.add(key)

@@ -8,7 +8,7 @@ import pytest
 from ledger import store_keys
 from ledger.state_tree import StateTree
 from ledger.types import Height
-from node.replica.chain import LEAVING, DirtyPages
+from node.replica.chain import FLUSH_FACTOR, DirtyPages
 from node.replica.write_buffer import WriteBuffer
 
 
@@ -22,11 +22,11 @@ class Stored(dict[bytes, bytes]):
 
 
 def landed(buffer: WriteBuffer, store: Stored) -> None:
-    batch = buffer.take(term=1, vote=None, signed_height=0)
+    batch = buffer.take_batch(term=1, vote=None, signed_height=0)
     store.update(batch.puts)
     for key in batch.deletes:
         store.pop(key, None)
-    buffer.landed(batch.number)
+    buffer.on_persisted(batch.number)
 
 
 @pytest.mark.parametrize("late_max", [1, 30, 300, 100_000])
@@ -37,7 +37,7 @@ def test_after_any_block_a_start_finds_the_same_tree(late_max: int, seed: int) -
     fair = random.Random(seed)
     store, state = Stored(), dict[bytes, bytes]()
     buffer = WriteBuffer(store, last_batch_number=0)
-    pages = DirtyPages(buffer, late_max=late_max)
+    pages = DirtyPages(buffer, dirty_pages_max=late_max)
     tree = StateTree(pages.get, cached_pages_max=16)
     written = set[int]()
     for height in range(1, 250):
@@ -50,14 +50,14 @@ def test_after_any_block_a_start_finds_the_same_tree(late_max: int, seed: int) -
         for key, value in writes.items():
             buffer.put(store_keys.state_key(key), value)
         before = sum(key[:1] == store_keys.STATE_PAGE for key in store)
-        pages.change(Height(height), update.pages, writes)
+        pages.update(Height(height), update.pages, writes)
         landed(buffer, store)
         after = sum(key[:1] == store_keys.STATE_PAGE for key in store)
-        assert after - before <= LEAVING * len(update.pages)
+        assert after - before <= FLUSH_FACTOR * len(update.pages)
         written.add(after)
         if fair.random() < 0.1:
             buffer = WriteBuffer(store, last_batch_number=height)
-            pages = DirtyPages(buffer, late_max=late_max)
+            pages = DirtyPages(buffer, dirty_pages_max=late_max)
             pages.restore(Height(height))
             tree = StateTree(pages.get, cached_pages_max=16)
             assert tree.root() == update.root
@@ -68,12 +68,12 @@ def test_after_any_block_a_start_finds_the_same_tree(late_max: int, seed: int) -
 def test_blocks_that_change_nothing_take_pages_along_too() -> None:
     store = Stored()
     buffer = WriteBuffer(store, last_batch_number=0)
-    pages = DirtyPages(buffer, late_max=30)
+    pages = DirtyPages(buffer, dirty_pages_max=30)
     tree = StateTree(pages.get)
     writes = {bytes([number]): b"" for number in range(40)}
     update = tree.update(writes)
-    pages.change(Height(1), update.pages, writes)
+    pages.update(Height(1), update.pages, writes)
     for height in range(2, 100):
-        pages.change(Height(height), {}, {})
+        pages.update(Height(height), {}, {})
         landed(buffer, store)
         assert sum(key[:1] == store_keys.CHANGED for key in store) < 31

@@ -16,7 +16,7 @@ BLOCK = Checkpoint(bytes(32), 1, 2, bytes(32))
 
 def cosigning_over(buffer: Any) -> Cosigner:
     chain: Any = SimpleNamespace(
-        lying_voters=0,
+        byzantine_voters=0,
         begins=0,
         unchanged_above=0,
         tip=SimpleNamespace(height=0),
@@ -25,7 +25,7 @@ def cosigning_over(buffer: Any) -> Cosigner:
     )
     outside: Any = SimpleNamespace(store=SimpleNamespace(scan=lambda *_, **__: iter(())))
     return Cosigner(
-        ledger_id=bytes(32), node_id=VOTERS[0], chain=chain, buffer=buffer, outside=outside
+        ledger_id=bytes(32), node_id=VOTERS[0], chain=chain, buffer=buffer, environment=outside
     )
 
 
@@ -37,11 +37,11 @@ def test_a_signature_of_a_time_that_browsers_cannot_read_is_not_gathered(
     sets = VoterSets(VOTERS)
     block = SimpleNamespace(header=SimpleNamespace(voters=sets))
     appended: Any = SimpleNamespace(checkpoint=BLOCK, voters_before=sets, block=block)
-    cosigning.executed(appended, gather=True, sign=False)
+    cosigning.on_executed(appended, collect=True, sign=False)
     for voter, time_s in ((VOTERS[1], 5), (VOTERS[2], clock_s)):
         signed = SignedCheckpoint(1, BLOCK.tree_size, BLOCK.root, time_s, bytes(64))
-        cosigning.received(voter, [signed])
-    assert len(cosigning.jobs()) == checked
+        cosigning.receive_signatures(voter, [signed])
+    assert len(cosigning.take_jobs()) == checked
 
 
 @pytest.mark.parametrize("still_s", [0, 2**40])
@@ -62,5 +62,7 @@ def test_a_continued_ledger_keeps_its_last_certificate() -> None:
     cosigning = cosigning_over(SimpleNamespace(**kept, delete_later=deleted.append))
     signers = [Cosignature(VOTERS[0], 5, bytes(64))]
     for ledger_id, height, count in ((bytes([1]) * 32, 1, 0), (bytes(32), 2, 0), (bytes(32), 3, 1)):
-        cosigning._keep(Certificate.of(Checkpoint(ledger_id, height, 2, bytes(32)), signers))
+        cosigning._store_certificate(
+            Certificate.of(Checkpoint(ledger_id, height, 2, bytes(32)), signers)
+        )
         assert len(deleted) == count

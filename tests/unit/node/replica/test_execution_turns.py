@@ -11,7 +11,7 @@ from ledger import store_keys
 from ledger.attachments import ITEMS_MAX, items_root
 from ledger.records import Record
 from node.replica import ports
-from node.replica.execution import ITEMS_PER_RECORD, TURN_RECORDS_MAX
+from node.replica.execution import ITEMS_PER_RECORD, ITERATION_RECORDS_MAX
 from node.replica.settings import ReplicaSettings
 
 RECORDS = 6
@@ -57,7 +57,7 @@ def test_records_with_as_many_items_as_possible_have_a_block_each(tmp_path: Path
 def test_a_turn_executes_fewer_blocks_if_their_records_have_many_items(tmp_path: Path) -> None:
     settings = ReplicaSettings(block_records_max=1, proposals_in_flight_max=RECORDS)
     most = []
-    for items in (1, TURN_RECORDS_MAX * ITEMS_PER_RECORD):
+    for items in (1, ITERATION_RECORDS_MAX * ITEMS_PER_RECORD):
         recorder = Recorder(tmp_path / str(items), settings=settings)
         records = [denials(recorder, number, items) for number in range(RECORDS)]
         most.append(max(blocks_in_each_turn(recorder, records)))

@@ -10,14 +10,14 @@ from support.factories import Consortium
 from support.leveldb_ledger import Recorder, dataset
 
 from consensus import Role
-from contracts.inquiries import QuestionAnswer
+from contracts.inquiries import InquiryReply
 from ledger.records import assemble_record, parse_record
 from ledger.types import NodeId
 from node.replica import ports
 from node.replica.effect_queue import DurableProgress, EffectQueue
 from node.replica.mempool import Mempool
 from node.replica.messages import ForwardRefused
-from node.replica.settings import IntakeLimits, QueueLimits
+from node.replica.settings import MempoolLimits, QueueLimits
 
 CONSORTIUM = Consortium()
 RAWS = [dataset(CONSORTIUM, "health", f"table-{number}").to_bytes() for number in range(12)]
@@ -37,28 +37,28 @@ class Desk:
             node_id=LEADER,
             raft=raft,
             chain=chain,
-            limits=IntakeLimits(waiting=limits, queue=limits),
-            out=self._out,
+            limits=MempoolLimits(pending=limits, queue=limits),
+            effects=self._out,
             send=lambda peer, message: self.sent.append((peer, message)),
         )
 
     def answer(self, *, valid: bool) -> list[ports.Sender]:
         """Answer all questions. Returns those for whom they were asked."""
         self.intake.flush()
-        asked = [effect for effect in self._out.take() if isinstance(effect, ports.Verify)]
+        asked = [effect for effect in self._out.drain() if isinstance(effect, ports.Verify)]
         for question in asked:
-            question.take([valid] * len(question.jobs))
+            question.callback([valid] * len(question.jobs))
         return [question.sender for question in asked]
 
     def settled(self) -> list[ports.Accepted | ports.Rejected]:
         """Return the outcomes that clients have heard since the last call."""
-        self._out.release()
-        return [each.outcome for each in self._out.take() if isinstance(each, ports.Settled)]
+        self._out.release_pending()
+        return [each.outcome for each in self._out.drain() if isinstance(each, ports.Settled)]
 
     @property
     def kept(self) -> Sequence[bytes]:
         """Records whose bytes are still held for their checks."""
-        return list(self.intake._verification._known)
+        return list(self.intake._verification._entries)
 
 
 def test_nothing_is_kept_of_noise_and_of_false_signatures() -> None:
@@ -72,7 +72,7 @@ def test_nothing_is_kept_of_noise_and_of_false_signatures() -> None:
     forged = assemble_record(record.header, bytes(64), attached=record.attached)
     desk.intake.submit(forged)
     desk.answer(valid=False)
-    assert not desk.kept and not desk.intake.queued and desk.intake.idle
+    assert not desk.kept and not desk.intake.queued_count and desk.intake.is_idle
     assert [getattr(each, "code", "") for each in desk.settled()] == ["bad-signature"]
 
 
@@ -84,10 +84,10 @@ def test_a_node_that_floods_the_leader_leaves_room_for_the_others() -> None:
     desk.intake.receive(HONEST, RAWS[8:9])
     assert not desk.sent, "while signatures are checked"
     desk.answer(valid=True)
-    assert desk.intake.queued == 6
+    assert desk.intake.queued_count == 6
     desk.intake.receive(HONEST, RAWS[9:10])
     desk.answer(valid=True)
-    assert desk.intake.queued == 7, "while records wait to be proposed"
+    assert desk.intake.queued_count == 7, "while records wait to be proposed"
 
 
 def test_an_app_that_floods_its_node_leaves_room_for_others_and_for_the_node() -> None:
@@ -102,7 +102,7 @@ def test_an_app_that_floods_its_node_leaves_room_for_others_and_for_the_node() -
     assert desk.answer(valid=True) == ["greedy", "modest", ""]
     assert taken(RAWS[5:8], "greedy") == 0, "while records wait for their block"
     assert taken(RAWS[10:11], "modest") == 1
-    assert len(desk.intake._room) == 8
+    assert len(desk.intake._capacity) == 8
 
 
 def test_refused_records_give_their_room_back() -> None:
@@ -110,7 +110,7 @@ def test_refused_records_give_their_room_back() -> None:
     for raw in RAWS[:5]:
         desk.intake.submit(parse_record(raw), "app")
     desk.answer(valid=False)
-    assert len(desk.settled()) == 5 and not len(desk.intake._room) and desk.intake.idle
+    assert len(desk.settled()) == 5 and not len(desk.intake._capacity) and desk.intake.is_idle
 
 
 def test_a_waiting_record_is_refused_once_its_nonce_is_known() -> None:
@@ -119,11 +119,11 @@ def test_a_waiting_record_is_refused_once_its_nonce_is_known() -> None:
     desk.intake.submit(parse_record(RAWS[0]), "app")
     desk.answer(valid=True)
     chain: Any = desk.intake._chain
-    chain.tip, chain.repeats_expired = SimpleNamespace(time_ms=0), lambda _: True
+    chain.tip, chain.reuses_expired_nonce = SimpleNamespace(time_ms=0), lambda _: True
     for _ in range(4):
         desk.intake.tick()
     assert [getattr(each, "code", "") for each in desk.settled()] == ["replayed"]
-    assert desk.intake.idle
+    assert desk.intake.is_idle
 
 
 @pytest.mark.parametrize("forwarded", [False, True])
@@ -139,10 +139,10 @@ def test_a_leader_proposes_no_record_with_the_nonce_of_an_expired_one(
     def blocks_for(nonce: bytes) -> int:
         """Give the leader a new record with a nonce. Returns the number of blocks that follow."""
         before, now_ms = chain.tip.height, recorder.clock.time_ms
-        body = QuestionAnswer(bytes(32), "no such question")
-        record = city.record("health", "question.answer", body, created_ms=now_ms, nonce=nonce)
+        body = InquiryReply(bytes(32), "no such question")
+        record = city.record("health", "inquiry.reply", body, created_ms=now_ms, nonce=nonce)
         if forwarded:
-            recorder.replica._intake.receive(HONEST, [record.to_bytes()])
+            recorder.replica._mempool.receive(HONEST, [record.to_bytes()])
             recorder.tick()
         else:
             outcome = recorder.put(record)

@@ -4,9 +4,16 @@ import pytest
 from support.factories import Consortium
 from support.leveldb_ledger import dataset
 
-from contracts.state_machine import candidate
+from contracts.state_machine import parse_candidate
 from ledger.types import NodeId
-from node.replica.mempool import KEPT_TICKS, LOOK_TICKS, PendingRecords, Queue, Verification, chunks
+from node.replica.mempool import (
+    CACHE_TTL_TICKS,
+    RECHECK_TICKS,
+    PendingRecords,
+    ProposalQueue,
+    VerificationCache,
+    chunks,
+)
 from node.replica.settings import QueueLimits
 from node.replica.write_buffer import WriteBuffer
 
@@ -56,29 +63,29 @@ def test_what_comes_out_in_the_order_it_was_sent_in_was_not_lost() -> None:
     sent = {tick: waiting.overdue(tick=tick) for tick in range(6, 20)}
     overtaken, last = RECORDS[2].to_bytes(), RECORDS[4].to_bytes()
     assert [raw for raws in sent.values() for raw in raws][:2] == [overtaken, last]
-    assert min(tick for tick, raws in sent.items() if raws) <= 4 + LOOK_TICKS
+    assert min(tick for tick, raws in sent.items() if raws) <= 4 + RECHECK_TICKS
     assert min(tick for tick, raws in sent.items() if last in raws) >= 6 + 3
 
 
 def test_a_queue_takes_each_record_once_and_gives_back_in_order() -> None:
-    queue = Queue(limits(5))
+    queue = ProposalQueue(limits(5))
     for name in (b"a", b"b", b"c", b"a"):
         assert queue.add(name, name * 10, ONE)
     assert not queue.add(b"d", b"d", ONE)
     taken = queue.take(records_max=2, bytes_max=100)
     assert taken == [(b"a", b"a" * 10), (b"b", b"b" * 10)]
     assert queue.add(b"a", b"a" * 10, ONE) and len(queue) == 1
-    queue.give_back(taken)
+    queue.requeue(taken)
     assert queue.take(records_max=9, bytes_max=15) == [(b"a", b"a" * 10)]
     assert queue.take(records_max=9, bytes_max=5) == [(b"b", b"b" * 10)]
-    queue.executed([b"a", b"b"])
+    queue.on_executed([b"a", b"b"])
     assert queue.add(b"a", b"again", ONE) and len(queue) == 2
     queue.clear()
     assert len(queue) == 0 and queue.take(records_max=1, bytes_max=1) == []
 
 
 def test_one_sender_fills_neither_a_leaders_queue_nor_its_entries() -> None:
-    queue = Queue(limits(100, 1_000))
+    queue = ProposalQueue(limits(100, 1_000))
     greedy = [b"%d" % number for number in range(200)]
     assert sum(queue.add(name, b"g" * 100, ONE) for name in greedy) == 5, "half of the bytes"
     assert all(queue.add(name, b"o" * 10, OTHER) for name in (b"x", b"y", b"z"))
@@ -91,7 +98,7 @@ def test_one_sender_fills_neither_a_leaders_queue_nor_its_entries() -> None:
         b"v",
         b"2",
     ]
-    queue.executed([b"0", b"1"])
+    queue.on_executed([b"0", b"1"])
     assert queue.add(b"more", b"g" * 100, ONE)
 
 
@@ -100,56 +107,61 @@ def test_chunks_keep_order_and_limits() -> None:
     assert parts == [(b"aa", b"bb"), (b"cccccc",), (b"d",)]
 
 
-def asked(verification: Verification, raws: list[bytes]) -> list[bytes]:
+def asked(verification: VerificationCache, raws: list[bytes]) -> list[bytes]:
     """Want these records of an entry. Returns those whose signatures are to be checked."""
     for raw in raws:
-        verification.want(raw, logged=True)
-    return [raw for _, jobs in verification.questions() for raw, _ in jobs]
+        verification.request(raw, in_log=True)
+    return [raw for _, jobs in verification.take_requests() for raw, _ in jobs]
 
 
 def test_a_signature_is_asked_for_once_and_forgotten_when_executed() -> None:
-    verification = Verification(records_max=2, bytes_max=10**6)
+    verification = VerificationCache(records_max=2, bytes_max=10**6)
     raws = [record.to_bytes() for record in RECORDS[:3]]
     assert asked(verification, [*raws, b"junk"]) == raws and asked(verification, raws) == []
-    assert verification.checked(raws[0]) is None and verification.all_checked(raws) is None
-    junk = verification.checked(b"junk")
-    assert junk is not None and junk.record is None and junk.fault
+    assert (
+        verification.get_verified(raws[0]) is None and verification.get_all_verified(raws) is None
+    )
+    junk = verification.get_verified(b"junk")
+    assert junk is not None and junk.record is None and junk.parse_error
     for raw in raws:
-        verification.result(raw, valid=raw is not raws[1])
-    verification.result(b"unknown", valid=True)
-    found = verification.all_checked(raws)
+        verification.set_result(raw, valid=raw is not raws[1])
+    verification.set_result(b"unknown", valid=True)
+    found = verification.get_all_verified(raws)
     assert found is not None
     assert [each.signature_valid for each in found] == [True, False, True]
     verification.tick()
-    assert verification.checked(raws[0]) is None and verification.checked(raws[2]) is not None
-    verification.forget(raws)
-    assert verification.checked(raws[2]) is None
+    assert (
+        verification.get_verified(raws[0]) is None
+        and verification.get_verified(raws[2]) is not None
+    )
+    verification.evict(raws)
+    assert verification.get_verified(raws[2]) is None
 
 
 def test_checked_records_are_let_go_by_bytes_by_age_and_once_refused() -> None:
     raws = [record.to_bytes() for record in RECORDS[:3]]
-    verification = Verification(records_max=9, bytes_max=len(raws[1]) + len(raws[2]))
+    verification = VerificationCache(records_max=9, bytes_max=len(raws[1]) + len(raws[2]))
     for raw in raws:
-        verification.want(raw, candidate(raw))
+        verification.request(raw, parse_candidate(raw))
     verification.tick()
-    assert len(verification._known) == 3, "what is being checked stays"
+    assert len(verification._entries) == 3, "what is being checked stays"
     for raw in raws:
-        verification.result(raw, valid=True)
+        verification.set_result(raw, valid=True)
     verification.tick()
-    assert [verification.checked(raw) is None for raw in raws] == [True, False, False]
-    verification.refuse(raws[1])
-    assert verification.checked(raws[1]) is None
-    list(verification.questions())
-    verification.want(raws[1], candidate(raws[1]))
+    assert [verification.get_verified(raw) is None for raw in raws] == [True, False, False]
+    verification.evict_refused(raws[1])
+    assert verification.get_verified(raws[1]) is None
+    list(verification.take_requests())
+    verification.request(raws[1], parse_candidate(raws[1]))
     assert len(asked(verification, [raws[1]])) == 2, "an entry waits, and asks again"
     assert not asked(verification, [raws[1]])
-    verification.forget([raws[1]])
-    verification.want(raws[2], logged=True)
-    verification.refuse(raws[2])
-    assert verification.checked(raws[2]) is not None, "an entry has it"
-    for _ in range(KEPT_TICKS):
+    verification.evict([raws[1]])
+    verification.request(raws[2], in_log=True)
+    verification.evict_refused(raws[2])
+    assert verification.get_verified(raws[2]) is not None, "an entry has it"
+    for _ in range(CACHE_TTL_TICKS):
         verification.tick()
-    assert not verification._known and not verification._bytes
+    assert not verification._entries and not verification._bytes
 
 
 class _Store:
@@ -164,15 +176,15 @@ def test_a_buffer_reads_its_own_writes_through_both_layers() -> None:
     buffer = WriteBuffer(_Store(), last_batch_number=7)  # type: ignore[arg-type]
     buffer.put(b"a", b"1")
     buffer.delete(b"gone")
-    first = buffer.take(term=1, vote=None, signed_height=0)
+    first = buffer.take_batch(term=1, vote=None, signed_height=0)
     assert first.number == 8 and dict(first.puts) == {b"a": b"1"} and first.deletes == (b"gone",)
-    assert buffer.in_flight and buffer.empty
+    assert buffer.in_flight and buffer.is_empty
     buffer.put(b"a", b"2")
     assert buffer.get(b"a") == b"2" and buffer.get(b"gone") is None
-    assert buffer.get(b"stored") == b"s" and buffer.gathered_bytes == 1
+    assert buffer.get(b"stored") == b"s" and buffer.pending_bytes == 1
     with pytest.raises(AssertionError):
-        buffer.take(term=1, vote=None, signed_height=0)
-    buffer.landed(8)
+        buffer.take_batch(term=1, vote=None, signed_height=0)
+    buffer.on_persisted(8)
     assert not buffer.in_flight
     with pytest.raises(AssertionError):
-        buffer.landed(8)
+        buffer.written(8)

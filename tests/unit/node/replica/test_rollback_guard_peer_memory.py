@@ -7,7 +7,7 @@ from ledger import store_keys
 from ledger.checkpoints import SignedCheckpoint
 from node.replica import ports
 from node.replica.messages import PromiseResponse
-from node.replica.rollback_guard import KEPT_TICKS, PeerPromises
+from node.replica.rollback_guard import FLUSH_TICKS, PeerPromises
 from node.replica.write_buffer import WriteBuffer
 
 PEER, OTHER = b"p" * 32, b"q" * 32
@@ -39,8 +39,8 @@ def remembering() -> tuple[PeerPromises, WriteBuffer, Store, dict[bytes, SignedC
 
 
 def batch(buffer: WriteBuffer) -> ports.Batch:
-    taken = buffer.take(term=0, vote=None, signed_height=0)
-    buffer.landed(taken.number)
+    taken = buffer.take_batch(term=0, vote=None, signed_height=0)
+    buffer.on_persisted(taken.number)
     return taken
 
 
@@ -49,30 +49,30 @@ def test_what_changed_goes_with_the_next_batch_once() -> None:
     memory.observe(PEER, messages.AppendReply(3, 12, HASH))
     memory.observe(PEER, messages.VoteReply(2, True))
     newest[OTHER] = SIGNED
-    memory.signed(OTHER)
-    memory.keep()
+    memory.on_signature(OTHER)
+    memory.flush()
     assert set(batch(buffer).puts) == {store_keys.promise_key(node) for node in (PEER, OTHER)}
     memory.observe(PEER, messages.AppendReply(3, 12, HASH))
     memory.observe(PEER, messages.AppendReply(3, 11, HASH))
     memory.observe(PEER, messages.VoteReply(2, True))
     memory.observe(PEER, messages.Heartbeat(9, 0, 0))
-    memory.keep()
-    assert buffer.empty
+    memory.flush()
+    assert buffer.is_empty
 
 
 def test_what_no_batch_takes_gets_one_after_a_while() -> None:
     memory, buffer, _, _ = remembering()
-    for _ in range(KEPT_TICKS):
+    for _ in range(FLUSH_TICKS):
         memory.tick()
     memory.observe(PEER, messages.VoteRequest(4, 0, 0, 0))
-    for _ in range(KEPT_TICKS - 1):
+    for _ in range(FLUSH_TICKS - 1):
         memory.tick()
-    assert buffer.empty
+    assert buffer.is_empty
     memory.tick()
     assert set(batch(buffer).puts) == {store_keys.promise_key(PEER)}
-    for _ in range(2 * KEPT_TICKS):
+    for _ in range(2 * FLUSH_TICKS):
         memory.tick()
-    assert buffer.empty
+    assert buffer.is_empty
 
 
 def test_after_a_restart_a_peer_is_told_what_it_promised_before() -> None:
@@ -81,13 +81,15 @@ def test_after_a_restart_a_peer_is_told_what_it_promised_before() -> None:
     memory.observe(PEER, messages.VoteReply(5, True, b"vote"))
     memory.observe(PEER, messages.VoteReply(6, False))
     newest[PEER] = SIGNED
-    memory.signed(PEER)
-    memory.keep()
+    memory.on_signature(PEER)
+    memory.flush()
     store.values |= batch(buffer).puts
     signatures: dict[bytes, SignedCheckpoint] = {}
     again = PeerPromises(WriteBuffer(store, last_batch_number=1), signatures.get)
     signatures |= again.load(store)
     assert (
-        again.told(PEER) == memory.told(PEER) == PromiseResponse(SIGNED, 5, 3, 12, b"vote", b"copy")
+        again.response_for(PEER)
+        == memory.response_for(PEER)
+        == PromiseResponse(SIGNED, 5, 3, 12, b"vote", b"copy")
     )
-    assert again.told(OTHER) == PromiseResponse(None, 0, 0, 0)
+    assert again.response_for(OTHER) == PromiseResponse(None, 0, 0, 0)

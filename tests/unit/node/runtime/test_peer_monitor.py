@@ -49,7 +49,7 @@ class Told:
 def test_a_clock_apart_is_named_and_this_nodes_own_if_it_is_the_odd_one() -> None:
     told = Told()
     assert told.clocks(0, 60_000) == [
-        f"clock-apart: node {TWO.hex()} has a clock 60.0 s ahead of this node's"
+        f"clock-skew: node {TWO.hex()} has a clock 60.0 s ahead of this node's"
     ]
     (own,) = told.clocks(-7_200_000, -7_200_000)
     assert own.startswith("clock-wrong: this node's clock is 2.0 h ahead of those of most other")

@@ -29,7 +29,7 @@ def question(number: int, jobs: tuple[ports.SignatureJob, ...], sender: str = ""
 
 
 def numbered(results: Results) -> list[tuple[int, list[bool]]]:
-    return [(asked.take(valid), valid) for asked, valid in results]
+    return [(asked.callback(valid), valid) for asked, valid in results]
 
 
 @pytest.mark.parametrize("threads", [1, 3, 200])

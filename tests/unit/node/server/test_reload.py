@@ -15,8 +15,8 @@ from node.config import Config, load_config
 from node.credentials.tls_certificate import AppCertificate
 from node.credentials.tokens import Tokens
 from node.peers.tls import own_certificate
-from node.server.reload import reloading
-from node.server.wiring import running
+from node.server.reload import hot_reload
+from node.server.wiring import run_node
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -28,7 +28,7 @@ async def until(condition: Callable[[], bool]) -> None:
 def test_a_renewed_certificate_does_not_end_the_alarm_about_a_broken_configuration(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node.server.reload, "WATCH_S", 0.01)
+    monkeypatch.setattr(node.server.reload, "CERTIFICATE_POLL_INTERVAL_S", 0.01)
     folder = founded(tmp_path)
     config = with_tls(folder, *own_certificate(bytes([1]) * 32))
     good = config.file.read_text()
@@ -36,10 +36,15 @@ def test_a_renewed_certificate_does_not_end_the_alarm_about_a_broken_configurati
 
     async def scene() -> None:
         hang_up = asyncio.Event()
-        async with running(config) as service, reloading(service, AppCertificate(config), hang_up):
+        async with (
+            run_node(config) as department,
+            hot_reload(department, AppCertificate(config), hang_up),
+        ):
 
             def alarms() -> int:
-                return sum(text.startswith("not-reloaded") for text in service.node.alarms.texts)
+                return sum(
+                    text.startswith("reload-failed") for text in department.node.alarms.texts
+                )
 
             config.file.write_text("no TOML")
             hang_up.set()
@@ -48,7 +53,7 @@ def test_a_renewed_certificate_does_not_end_the_alarm_about_a_broken_configurati
                 (folder / "apps.pem").write_bytes(renewed)
                 (folder / "apps.key").write_bytes(key)
                 await until(
-                    lambda: "certificate for apps renewed" in [each["event"] for each in logs]
+                    lambda: "HTTP TLS certificate reloaded" in [each["event"] for each in logs]
                 )
             assert alarms() == 1
             config.file.write_text(good)
@@ -62,7 +67,7 @@ def test_a_link_that_leads_to_another_file_is_followed_anew(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Tools that renew certificates write new files and then put a link to them in place."""
-    monkeypatch.setattr(node.server.reload, "WATCH_S", 0.01)
+    monkeypatch.setattr(node.server.reload, "CERTIFICATE_POLL_INTERVAL_S", 0.01)
     folder = founded(tmp_path)
     with_tls(folder, *own_certificate(bytes([1]) * 32))
 
@@ -82,17 +87,17 @@ def test_a_link_that_leads_to_another_file_is_followed_anew(
     async def scene() -> None:
         hang_up, certificate = asyncio.Event(), AppCertificate(config)
         first = certificate.context
-        async with running(config) as service, reloading(service, certificate, hang_up):
-            assert service.tokens.find(secret) is None
+        async with run_node(config) as department, hot_reload(department, certificate, hang_up):
+            assert department.tokens.find(secret) is None
             renew("tokens.json", (tmp_path / "other.json").read_bytes())
-            assert service.tokens.find(secret) is not None
+            assert department.tokens.find(secret) is not None
             renewed = own_certificate(bytes([2]) * 32)
             renew("apps.pem", renewed[0])
             renew("apps.key", renewed[1])
             await until(lambda: certificate.context is not first)
             renew("node.toml", (folder / "node.toml").read_bytes() + b"reads_max = 7\n")
             hang_up.set()
-            await until(lambda: service.node.config.http.reads_max == 7)
+            await until(lambda: department.node.config.http.reads_max == 7)
             later = tmp_path / "later"
             later.mkdir()
             for name in ("node.toml", "apps.pem", "apps.key"):
@@ -101,7 +106,7 @@ def test_a_link_that_leads_to_another_file_is_followed_anew(
             (folder / "link").symlink_to(later / "node.toml")
             (folder / "link").replace(folder / "node.toml")
             hang_up.set()
-            await until(lambda: service.tokens.find(secret) is None)
+            await until(lambda: department.tokens.find(secret) is None)
 
     event_loop.run(scene())
 
@@ -121,11 +126,14 @@ def test_a_reload_that_failed_ends_no_later_one(
 
     async def scene() -> None:
         hang_up = asyncio.Event()
-        async with running(config) as service, reloading(service, AppCertificate(config), hang_up):
-            alarms = service.node.alarms
+        async with (
+            run_node(config) as department,
+            hot_reload(department, AppCertificate(config), hang_up),
+        ):
+            alarms = department.node.alarms
             hang_up.set()
-            await until(lambda: alarms.codes == ["not-reloaded"])
-            assert "guest: denied; what was loaded before counts" in alarms.texts[0]
+            await until(lambda: alarms.codes == ["reload-failed"])
+            assert "guest: denied; the previous configuration remains" in alarms.texts[0]
             hang_up.set()
             await until(lambda: not failures)
             hang_up.set()
@@ -146,7 +154,10 @@ def test_each_reload_says_what_it_cannot_use_also_while_an_alarm_stands(tmp_path
                 hang_up.set()
                 await until(lambda: any(mistake in str(each) for each in logs))
 
-        async with running(config) as service, reloading(service, AppCertificate(config), hang_up):
+        async with (
+            run_node(config) as department,
+            hot_reload(department, AppCertificate(config), hang_up),
+        ):
             for mistake in ("first", "second", "second"):
                 await told(mistake)
 

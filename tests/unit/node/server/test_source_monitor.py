@@ -40,14 +40,14 @@ def test_a_source_whose_check_crashes_or_hangs_holds_up_nothing_else(
             view=lambda: None,
             alarms=SimpleNamespace(stands=lambda _, about: alarms.append(about)),
         ),
-        unique=lambda name: name,
-        author=SimpleNamespace(department="registry"),
+        qualified_name=lambda name: name,
+        signer=SimpleNamespace(department="registry"),
         sources=Sources(cast("Any", sources)),
     )
     monkeypatch.setattr(
-        source_monitor, "offered_fields", lambda *_: (SourceField("age", "integer"),)
+        source_monitor, "published_fields", lambda *_: (SourceField("age", "integer"),)
     )
-    asyncio.run(source_monitor.SourceMonitor(cast("Any", service))._look())
+    asyncio.run(source_monitor.SourceMonitor(cast("Any", service))._check_due_sources())
     assert alarms == ["second"]
     for source in sources.values():  # the loop's own threads write to the vault
         assert [name.partition("_")[0] for name in source.threads] == ["sample", "sample"]

@@ -22,15 +22,15 @@ from node.peers.tls import own_certificate
 from node.runtime.node import Node
 from node.server.app import make_app
 from node.server.main import serve
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks import health
 from node.tasks.state_sync import NOBODY
 
 
 async def answers(config: Config, *paths: str) -> list[Any]:
     """What a node with this configuration answers under each path."""
-    async with running(config) as service:
-        transport = httpx2.ASGITransport(make_app(service))
+    async with run_node(config) as department:
+        transport = httpx2.ASGITransport(make_app(department))
         async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
             return [(await client.get(path)).json() for path in paths]
 
@@ -40,7 +40,7 @@ def test_a_certificate_and_another_ones_key_are_refused(tmp_path: Path) -> None:
     _, key = own_certificate(bytes([1]) * 32)
     with pytest.raises(ConfigInvalid, match="cannot be used") as refused:
         event_loop.run(serve(with_tls(tmp_path, certificate, key)))
-    assert "belong together" in refused.value.remedy
+    assert "must be set together" in refused.value.remedy
 
 
 def test_an_encrypted_key_is_refused_and_no_password_asked_for(tmp_path: Path) -> None:
@@ -63,7 +63,7 @@ def test_without_a_folder_for_temporary_files_a_node_does_not_start(
         raise FileNotFoundError(2, "No usable temporary directory found")
 
     monkeypatch.setattr(tempfile, "gettempdir", none)
-    with pytest.raises(Unavailable, match="temporary files") as refused:
+    with pytest.raises(Unavailable, match="temporary directory") as refused:
         event_loop.run(answers(config))
     assert "PrivateTmp=yes" in refused.value.remedy
 
@@ -90,7 +90,7 @@ def test_a_signal_counts_also_while_a_node_begins_anew(
     ("standing", "way"),
     [
         ("retired", "`concordat-node init` and `--join`"),
-        ("behind", "concordat-node replace-identity"),
+        ("rolled-back", "concordat-node replace-identity"),
     ],
 )
 def test_a_spent_node_says_what_makes_a_new_one(tmp_path: Path, standing: str, way: str) -> None:
@@ -99,7 +99,9 @@ def test_a_spent_node_says_what_makes_a_new_one(tmp_path: Path, standing: str, w
     ready, refused = event_loop.run(
         answers(load_config(folder / "node.toml"), "/readyz", "/v1/datasets")
     )
-    assert ready["waits_for"].count("concordat-node") == 1 and way in ready["waits_for"]
+    assert (
+        ready["not_ready_reason"].count("concordat-node") == 1 and way in ready["not_ready_reason"]
+    )
     assert way in refused["remedy"]
 
 
@@ -110,9 +112,9 @@ def test_a_node_that_was_not_restarted_after_an_update_says_so(
     monkeypatch.setattr(health, "version", lambda _: "99.0")
 
     async def checked() -> health.HealthCheck:
-        async with running(config) as service, asyncio.timeout(60):
+        async with run_node(config) as department, asyncio.timeout(60):
             while True:
-                [found] = [each for each in service.health.live() if each.name == "version"]
+                [found] = [each for each in department.health.live() if each.name == "version"]
                 if found.state != "ok":
                     return found
                 await asyncio.sleep(0.01)

@@ -18,7 +18,7 @@ import pytest
 
 from contracts.catalogue import Query, QueryRefused, SourceField, parse_query
 from node.errors import ConfigInvalid
-from node.server.source_monitor import faults_of
+from node.server.source_monitor import check_source
 from node.sources.base import PLAIN, Notations, SourceBroken, SourceMisbehaved, SourceUnavailable
 from node.sources.config import load_sources
 from node.sources.http import HttpSource
@@ -891,7 +891,7 @@ def test_an_upstream_that_refuses_a_high_limit_is_asked_with_a_lower_one_or_none
     )
     url, paging = f"http://127.0.0.1:{upstream.server_port}/", Pagination(page_rows=page_rows)
     with closing(HttpSource("p", url=url, paging=paging)) as source:
-        assert faults_of("people", source, (NAME,)) == []
+        assert check_source("people", source, (NAME,)) == []
         assert read(source, {"where": {"name": "Zoe"}}, rows_max=1_000) == (("Zoe",),)
         rows = PEOPLE * 100
         with pytest.raises(SourceMisbehaved, match=f"{most or 20} rows came"):
@@ -917,10 +917,10 @@ def test_an_upstream_that_wants_a_condition_is_not_called_unfit(upstream: Upstre
     upstream.fails = lambda asked: None if "name" in asked else (400, b"")
     with closing(HttpSource("p", url=f"http://127.0.0.1:{upstream.server_port}/")) as source:
         for _ in range(2):
-            assert faults_of("people", source, (NAME,)) == []
+            assert check_source("people", source, (NAME,)) == []
             assert read(source, {"where": {"name": "Zoe"}}) == (("Zoe",),)
         upstream.fails = lambda _: (404, b"")
-        assert len(faults_of("people", source, (NAME,))) == 1
+        assert len(check_source("people", source, (NAME,))) == 1
 
 
 def test_what_the_configured_address_asks_for_is_not_asked_otherwise(upstream: Upstream) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from contracts.catalogue import Query, SourceField
-from node.server.source_monitor import faults_of
+from node.server.source_monitor import check_source
 from node.sources.config import load_sources
 from node.sources.files import FileSource
 from node.sources.schema_inference import DatasetDraft, proposed
@@ -35,8 +35,8 @@ def people(folder: Path, columns: dict[str, str]) -> DatasetDraft:
         found = proposed(source, "people", columns)
         fields = [SourceField(each["name"], each["type"]) for each in found.offer["fields"]]
         fit = tuple(each for each in fields if each.name not in found.columns)
-        assert faults_of("people", source, fit) == []
-        assert "born" in str(faults_of("people", source, (SourceField("born", "integer"),))[0])
+        assert check_source("people", source, fit) == []
+        assert "born" in str(check_source("people", source, (SourceField("born", "integer"),))[0])
         return found
     finally:
         sources.close()

@@ -38,11 +38,11 @@ def test_a_kept_filter_knows_what_the_store_holds_without_reading_it(recorder: R
     used = [nonce_of(recorder, f"set-{number}") for number in range(5)]
     keep(recorder.store, filter_of(recorder))
     found = kept(recorder.store)
-    again = NonceFilter(recorder.store, size_bytes=SIZE_BYTES, kept=found)
+    again = NonceFilter(recorder.store, size_bytes=SIZE_BYTES, saved=found)
     assert not any(map(again.is_new, used))
     assert again.is_new(store_keys.nonce_key(bytes(32), b"another nonce..."))
-    other_size = NonceFilter(recorder.store, size_bytes=2 * SIZE_BYTES, kept=found)
-    assert other_size.whole is None, "it reads the store"
+    other_size = NonceFilter(recorder.store, size_bytes=2 * SIZE_BYTES, saved=found)
+    assert other_size.snapshot is None, "it reads the store"
 
 
 def test_one_of_other_blocks_or_a_torn_file_is_not_used(recorder: Recorder) -> None:
@@ -96,10 +96,10 @@ def test_no_filter_is_used_that_older_blocks_may_have_outdated(recorder: Recorde
     keep(store, nonces)
     tip = store.get(store_keys.TIP_MARK)
     assert tip is not None and path.exists()
-    mark(recorder, {store_keys.JOINED_MARK: tip})
+    mark(recorder, {store_keys.BACKFILL_MARK: tip})
     assert kept(store) is None
     keep(store, nonces)
-    mark(recorder, {}, store_keys.JOINED_MARK)
+    mark(recorder, {}, store_keys.BACKFILL_MARK)
     assert kept(store) is None, "the older blocks have come since"
 
 

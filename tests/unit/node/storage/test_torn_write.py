@@ -128,7 +128,7 @@ def test_only_the_newest_log_can_be_torn(tmp_path: Path) -> None:
     content = old.read_bytes()
     with old.open("r+b") as file:
         file.truncate(len(content) - 1)
-    with pytest.raises(StoreCorrupt, match="ends within a record"):
+    with pytest.raises(StoreCorrupt, match="ends in the middle of a record"):
         LevelStore(tmp_path / "data")
     old.write_bytes(content)
     with new.open("r+b") as file:

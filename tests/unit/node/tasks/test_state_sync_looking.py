@@ -22,7 +22,7 @@ def test_a_node_of_a_continued_ledger_never_gives_its_store_away(
     replica = SimpleNamespace(
         blocks_behind=1_000, chain=SimpleNamespace(tip=SimpleNamespace(height=5))
     )
-    node: Any = SimpleNamespace(genesis=SimpleNamespace(before=before), replica=replica)
+    node: Any = SimpleNamespace(genesis=SimpleNamespace(predecessor=before), replica=replica)
 
     async def look() -> str | None:
         try:

@@ -13,7 +13,7 @@ import pytest
 from support.factories import START_MS, Consortium
 
 from contracts.consortium import genesis_state
-from contracts.successor_ledger import continuing_genesis
+from contracts.successor_ledger import build_successor_genesis
 from ledger.checkpoints import Certificate, Checkpoint, Cosignature
 from ledger.errors import Malformed
 from ledger.genesis import GenesisFile
@@ -45,7 +45,7 @@ def test_only_a_genesis_that_known_departments_signed_is_checked_and_in_a_thread
     city = Consortium()
     state = genesis_state(city.genesis_file.genesis)
     end = Checkpoint(city.ledger_id, 9, 20, b"r" * 32)
-    file = continuing_genesis(
+    file = build_successor_genesis(
         city.genesis_file,
         state,
         Certificate.of(end, [Cosignature(city.node_ids[0], 1, bytes(64))]),

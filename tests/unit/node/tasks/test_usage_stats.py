@@ -21,9 +21,9 @@ from contracts.grants import GrantAmend, GrantApprove, GrantReply, GrantRequest
 from contracts.limits import Limits
 from ledger.attachments import items_root
 from ledger.codec import Format, encode
-from node.console.views.dataset_usage import assets_of
-from node.console.views.service_levels import departments_of, services_of, total
-from node.http.pagination import offered
+from node.console.views.dataset_usage import usage_by_dataset
+from node.console.views.service_levels import sum_usage, usage_by_department, usage_by_service
+from node.http.pagination import iter_offered_datasets
 from node.replica.ports import Accepted
 from node.storage.leveldb import StateView
 from node.tasks import usage_stats
@@ -224,9 +224,10 @@ def test_the_pages_of_the_city_show_what_an_auditor_counts(ledger: Ledger) -> No
             )
         uses = reader.grants(*period)
         shown = [
-            (row.consumer, row.name, len(row.providers), row.usage) for row in services_of(uses)
+            (row.consumer, row.name, len(row.providers), row.usage)
+            for row in usage_by_service(uses)
         ]
-        shown.append((None, None, 1, total(reader.course(*period))))
+        shown.append((None, None, 1, sum_usage(reader.course(*period))))
         assert services == [
             (*names, each.exchanges, each.fields, each.unanswered, each.mean_answer_ms)
             for *names, each in shown
@@ -236,11 +237,13 @@ def test_the_pages_of_the_city_show_what_an_auditor_counts(ledger: Ledger) -> No
                 f"health/{each.dataset.offer.name}",
                 *(each.usage.people, each.usage.exchanges, each.services, ",".join(each.unread)),
             )
-            for each in assets_of(offered(view), uses, reader.fields_read(*period))
+            for each in usage_by_dataset(
+                iter_offered_datasets(view), uses, reader.fields_read(*period)
+            )
         ]
-        members = departments_of(view, uses)
+        members = usage_by_department(view, uses)
         assert sorted(row[1:] for row in departments) == sorted((m.gave, m.got) for m in members)
-        assert "spare" in {row.name for row in services_of(uses) if not row.usage.exchanges}
+        assert "spare" in {row.name for row in usage_by_service(uses) if not row.usage.exchanges}
         assert reader.refused(*period, limit=9) == (refused.hex(),)
 
 
@@ -422,7 +425,7 @@ def test_answers_of_the_last_minute_of_a_day_are_settled_on_that_day(ledger: Led
     ledger.wait(60_000)
     while ledger.received[first]:
         ledger.settle(first)
-    reader, days = ledger.count(), WorkingDays.of(DEFAULT_CALENDAR)
+    reader, days = ledger.count(), WorkingDays.from_calendar(DEFAULT_CALENDAR)
     (watched,) = reader.watched(day, closed=[], own="health")
     (usage,) = watched.hours.values()
     assert (usage.exchanges, usage.acknowledged + usage.voided) == (2 * MISSING_MIN, 0)

@@ -4,7 +4,7 @@ import pytest
 
 from audit.reports.usage_stats import Change, GrantNames, Usage
 from contracts.calendars import DAY_MS
-from node.console.views.city import _changed, _choice
+from node.console.views.city import _parse_selection, _started_and_stopped
 
 NOON_MS = 20_000 * DAY_MS + DAY_MS // 2
 
@@ -13,7 +13,7 @@ NOON_MS = 20_000 * DAY_MS + DAY_MS // 2
 @pytest.mark.parametrize("query", [{"without": "housing"}, {}, {"day": "2024-10-03"}])
 @pytest.mark.parametrize("later_ms", [1 - DAY_MS // 2, 0, DAY_MS // 2])
 def test_a_week_has_seven_local_days(offset_ms: int, query: dict[str, str], later_ms: int) -> None:
-    found = _choice(query, offset_ms, NOON_MS + later_ms)
+    found = _parse_selection(query, offset_ms, NOON_MS + later_ms)
     first, last = ((each + offset_ms) // DAY_MS for each in (found.week_ms, found.until_ms - 1))
     assert last - first == 6
     assert (found.week_ms + offset_ms) % DAY_MS == 0
@@ -25,4 +25,4 @@ def test_only_answers_begin_and_end_a_line() -> None:
     found += [(denied, none), (none, denied), (denied, denied)]
     lines = [GrantNames("housing", "registry", "registry/people", str(n)) for n in range(8)]
     changes = [Change(line, *each) for line, each in zip(lines, found, strict=True)]
-    assert _changed(changes) == (lines[:2], lines[3:5])
+    assert _started_and_stopped(changes) == (lines[:2], lines[3:5])

@@ -14,7 +14,7 @@ def test_an_office_is_asked_for_answers_whether_or_not_it_used_the_persons_data(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Else each that is asked would learn that one of its rows without a name is hers."""
-    monkeypatch.setattr(my_data, "snapshot_of", lambda _: nullcontext())
+    monkeypatch.setattr(my_data, "open_snapshot", lambda _: nullcontext())
     questions: Any = SimpleNamespace(
         offices=lambda _, portal: {"desk": ["health", "housing"]}[portal]
     )
@@ -26,9 +26,11 @@ def test_an_office_is_asked_for_answers_whether_or_not_it_used_the_persons_data(
         return [f"from {office}"]
 
     service: Any = SimpleNamespace(
-        author=SimpleNamespace(department="desk"), asking=SimpleNamespace(answers=answers)
+        signer=SimpleNamespace(department="desk"), inquiries=SimpleNamespace(answers=answers)
     )
-    held = my_data.HeldList("Ada", "https://id.example", "her token", "ada", 0)
-    asyncio.run(my_data._hear(service, held, my_data._asked(service, questions)))
+    held = my_data.SubjectSession("Ada", "https://id.example", "her token", "ada", 0)
+    asyncio.run(
+        my_data._fetch_replies(service, held, my_data._inquiry_recipients(service, questions))
+    )
     assert heard == ["health", "housing"]
     assert held.questions == {"health": ["from health"], "housing": ["from housing"]}

@@ -9,9 +9,9 @@ from starlette.datastructures import FormData
 from contracts.grants import GrantRequest
 from contracts.limits import Hours, Limits, Rate
 from node.console.i18n import Translator
-from node.console.views.partial_approval import part_typed
+from node.console.views.partial_approval import parse_partial_approval
 from node.http.problems import Problem
-from node.http.schemas.sharing import GrantPart
+from node.http.schemas.sharing import PartialApprovalBody
 
 DAY_MS = 86_400_000
 JANUARY_MS = 1_893_456_000_000
@@ -33,9 +33,9 @@ ASKED = GrantRequest(
 )
 
 
-def typed(asked: GrantRequest = ASKED, /, **values: str) -> GrantPart | None:
+def typed(asked: GrantRequest = ASKED, /, **values: str) -> PartialApprovalBody | None:
     form = FormData([*(("field", name) for name in ASKED.fields), *values.items()])
-    return part_typed(form, asked, ASKED, WORDS, now_ms=JANUARY_MS)
+    return parse_partial_approval(form, asked, ASKED, WORDS, now_ms=JANUARY_MS)
 
 
 def test_empty_fields_approve_the_whole() -> None:
@@ -97,7 +97,7 @@ def test_limits_fit_those_of_a_department_that_approved_before() -> None:
 def test_a_bad_value_has_a_word_of_its_own(values: dict[str, str], word: str) -> None:
     with pytest.raises(Problem) as caught:
         typed(**values)
-    [fault] = caught.value.extra["faults"].values()
+    [fault] = caught.value.extra["field_errors"].values()
     assert word in fault
 
 
@@ -109,5 +109,5 @@ def test_a_number_that_is_too_high_for_a_record_has_a_word_too(
 ) -> None:
     with pytest.raises(Problem) as caught:
         typed(msgspec.structs.replace(ASKED, limits=Limits()), **values)
-    [fault] = caught.value.extra["faults"].values()
+    [fault] = caught.value.extra["field_errors"].values()
     assert f"at most {most}" in fault

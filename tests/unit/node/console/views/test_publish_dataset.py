@@ -12,15 +12,15 @@ from support import event_loop
 from support.console_client import visiting
 from support.in_process_cluster import found_here
 
-from contracts.catalogue import Dataset, DatasetOffer, dataset
+from contracts.catalogue import Dataset, DatasetOffer, get_dataset
 from node.config import load_config
 from node.console.views import publish_dataset as publishing
 from node.http.problems import Problem
 from node.http.routes.catalogue import publish_dataset
 from node.http.schemas.sharing import DatasetBody, PublishResult
-from node.server.wiring import running
+from node.server.wiring import run_node
 
-OFFER = DatasetOffer("spans", "internal", "open", False, (), (b"\x07" * 32,), "elsewhere")
+OFFER = DatasetOffer("spans", "internal", "open", False, (), (b"\x07" * 32,), "external")
 KNOWN = Dataset(
     publisher="taxes",
     offer=OFFER,
@@ -50,20 +50,26 @@ def sent(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, DatasetBody]]:
 
     monkeypatch.setattr(publishing, "publish_dataset", publish)
     monkeypatch.setattr(publishing, "change_dataset", change)
-    monkeypatch.setattr(publishing, "dataset", lambda *_: KNOWN)
+    monkeypatch.setattr(publishing, "get_dataset", lambda *_: KNOWN)
     return found
 
 
 def send(version: int, *, first_try: object = None) -> None:
     """Send the form that a person opened at this version."""
     terms = {"classification": "internal", "sharing": "open", "title": "Bridges"}
-    form = {"version": str(version), "once": "k", "field": "span", "type.span": "text", **terms}
+    form = {
+        "version": str(version),
+        "idempotency_key": "k",
+        "field": "span",
+        "type.span": "text",
+        **terms,
+    }
     author = SimpleNamespace(department="taxes", first_try=lambda *_: first_try)
-    service = SimpleNamespace(node=SimpleNamespace(view=lambda: None), author=author)
+    department = SimpleNamespace(node=SimpleNamespace(view=lambda: None), signer=author)
     visit: Any = SimpleNamespace(
-        typed=FormData(form), service=service, token=SimpleNamespace(name="ann"), _=str
+        typed=FormData(form), service=department, token=SimpleNamespace(name="ann"), _=str
     )
-    asyncio.run(publishing._offer(visit, "spans"))
+    asyncio.run(publishing._submit_dataset(visit, "spans"))
 
 
 def test_a_changed_dataset_keeps_its_origins_and_who_carries_it(
@@ -72,7 +78,7 @@ def test_a_changed_dataset_keeps_its_origins_and_who_carries_it(
     send(3)
     [(kind, wanted)] = sent
     assert (kind, wanted.title) == ("change", "Bridges")
-    assert (wanted.derived_from, wanted.carried) == (["07" * 32], "elsewhere")
+    assert (wanted.derived_from, wanted.delivery) == (["07" * 32], "external")
 
 
 @pytest.mark.parametrize("version", [0, 2])
@@ -81,7 +87,7 @@ def test_a_form_from_before_the_last_change_is_refused(
 ) -> None:
     with pytest.raises(Problem) as refused:
         send(version)
-    assert refused.value.kind == "already-changed"
+    assert refused.value.kind == "edit-conflict"
     assert sent == []
 
 
@@ -109,8 +115,8 @@ def test_a_form_keeps_what_was_typed_and_who_decides(
 
     async def scene() -> None:
         async with (
-            running(load_config(cluster["taxes"].folder / "node.toml")) as service,
-            visiting(service, "steward") as visit,
+            run_node(load_config(cluster["taxes"].folder / "node.toml")) as department,
+            visiting(department, "steward") as visit,
         ):
             long = "\u6865" * 256 * 46
             page = await visit(
@@ -119,19 +125,19 @@ def test_a_form_keeps_what_was_typed_and_who_decides(
             assert page.status_code == 422
             assert long in page.text and "Fill this in." in page.text
 
-            page = await visit("/console/publish/spans", **form, once="k1")
+            page = await visit("/console/publish/spans", **form, idempotency_key="k1")
             assert "its source cannot deliver everything" in page.text
             assert 'value="k1"' not in page.text  # the next change is another one
             assert "within 3 working days. Decide within 10 at the latest." in page.text
-            known = dataset(service.node.view(), "taxes", "spans")
+            known = get_dataset(department.node.view(), "taxes", "spans")
             assert known is not None and known.offer.co_approvers == ("housing",)
-            monkeypatch.setattr(publishing, "departments_in_force", lambda _: ("taxes",))
+            monkeypatch.setattr(publishing, "get_active_departments", lambda _: ("taxes",))
             page = await visit("/console/publish/spans", **form | {"title": "Old bridges"})
             assert "has changed since the page was opened" in page.text
             assert "title: Old bridges</textarea>" in page.text
             assert 'value="housing" checked' in page.text
             retired = SimpleNamespace(status="retired")
-            monkeypatch.setattr(publishing, "member", lambda *_: retired)
+            monkeypatch.setattr(publishing, "department_state", lambda *_: retired)
             assert 'value="housing"' not in (await visit("/console/publish/spans")).text
 
     event_loop.run(scene())

@@ -23,7 +23,9 @@ def cut(cutter: Callable[[AsyncIterator[bytes]], Any], *chunks: bytes) -> list[t
     return asyncio.run(whole())
 
 
-@pytest.mark.parametrize(("cutter", "junk"), [(bulk._lines, b"x\n"), (bulk._messages, b"\x01")])
+@pytest.mark.parametrize(
+    ("cutter", "junk"), [(bulk._split_lines, b"x\n"), (bulk._split_msgpack, b"\x01")]
+)
 def test_junk_is_cut_no_further_than_it_is_read(cutter: Any, junk: bytes) -> None:
     [(pieces, _), *_] = cut(cutter, junk * 100_000)
     assert len(pieces) == MALFORMED_MAX + 1
@@ -31,6 +33,6 @@ def test_junk_is_cut_no_further_than_it_is_read(cutter: Any, junk: bytes) -> Non
 
 def test_lines_are_whole_wherever_the_chunks_end() -> None:
     long = b"l" * (ENTRY_BYTES_MAX + 1)
-    parts = cut(bulk._lines, b"\n \r\n" + ENTRY, b"\n\n" + long, long, long + b"\n" + ENTRY)
+    parts = cut(bulk._split_lines, b"\n \r\n" + ENTRY, b"\n\n" + long, long, long + b"\n" + ENTRY)
     assert [line for lines, _ in parts for line in lines] == [ENTRY, ENTRY]
     assert [bool(fault) for _, fault in parts][:3] == [False, True, False]

@@ -3,17 +3,19 @@
 import asyncio
 import tracemalloc
 
-from node.http.routes.dcat import HERE, parts_of
+from node.http.routes.dcat import BASE_PLACEHOLDER, iter_chunks
 
 
 def test_readers_of_the_catalogue_share_one_copy() -> None:
-    data = b"".join(HERE + b"/v1/datasets/water/%05d " % number for number in range(100_000))
+    data = b"".join(
+        BASE_PLACEHOLDER + b"/v1/datasets/water/%05d " % number for number in range(100_000)
+    )
     base = b"https://node.example"
 
     async def scene() -> None:
-        whole = [part async for part in parts_of(data, base)]
-        assert b"".join(whole) == data.replace(HERE, base)
-        readers = [parts_of(data, base) for _ in range(100)]
+        whole = [part async for part in iter_chunks(data, base)]
+        assert b"".join(whole) == data.replace(BASE_PLACEHOLDER, base)
+        readers = [iter_chunks(data, base) for _ in range(100)]
         tracemalloc.start()
         parts = [await anext(reader) for reader in readers]
         used, _ = tracemalloc.get_traced_memory()

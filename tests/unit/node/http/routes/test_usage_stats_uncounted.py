@@ -10,7 +10,7 @@ from support.in_process_cluster import founded
 from node.config import load_config
 from node.credentials.tokens import Tokens
 from node.server.app import make_app
-from node.server.wiring import running
+from node.server.wiring import run_node
 from node.tasks import usage_stats
 from node.tasks.usage_stats import FILE, TallyReader
 
@@ -21,23 +21,23 @@ def test_apps_and_people_learn_that_nothing_is_counted(tmp_path: Path, counts: b
     secret = Tokens(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
 
     async def ask() -> None:
-        async with running(load_config(folder / "node.toml")) as service:
+        async with run_node(load_config(folder / "node.toml")) as department:
             tallies = TallyReader(tmp_path / "none") if counts else None
-            service.shared.tallies = tallies  # type: ignore[assignment]
-            app = make_app(service)
+            department.shared.usage_stats = tallies  # type: ignore[assignment]
+            app = make_app(department)
             transport = httpx2.ASGITransport(app)
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 token = {"Authorization": f"Bearer {secret}"}
-                answer = await client.get("/v1/tallies/uses", headers=token)
+                answer = await client.get("/v1/usage/summary", headers=token)
                 assert answer.status_code == 503
-                assert answer.json()["type"].endswith("not-counted")
+                assert answer.json()["type"].endswith("statistics-not-ready")
                 if counts:
                     own = {"Sec-Fetch-Site": "same-origin"}
                     await client.post("/console", data={"secret": secret}, headers=own)
-                    for page in ("/console/city", "/console/oversight", "/console/readers"):
+                    for page in ("/console/city", "/console/oversight", "/console/access-log"):
                         answer = await client.get(page)
                         assert answer.status_code == 503
-                        assert "has not counted yet" in answer.text
+                        assert "statistics are not ready yet" in answer.text
 
     event_loop.run(ask())
 
@@ -50,15 +50,15 @@ def test_a_node_counts_from_the_first_question_on(
     secret = Tokens(folder / "tokens.json").add(name="ann", role="steward", expires_at_ms=2**62)
 
     async def ask() -> None:
-        async with running(load_config(folder / "node.toml")) as service:
-            file = service.node.store.path / FILE
+        async with run_node(load_config(folder / "node.toml")) as department:
+            file = department.node.store.path / FILE
             assert not file.exists()
-            transport = httpx2.ASGITransport(make_app(service))
+            transport = httpx2.ASGITransport(make_app(department))
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 token = {"Authorization": f"Bearer {secret}"}
-                answer = await client.get("/v1/tallies/uses", headers=token)
+                answer = await client.get("/v1/usage/summary", headers=token)
                 assert answer.status_code == 200
-                assert answer.json()["uses"] == []
+                assert answer.json()["grants"] == []
             assert file.exists()
 
     event_loop.run(ask())

@@ -15,13 +15,13 @@ from support.in_process_cluster import founded
 from contracts import membership
 from contracts.governance import CastVote, Proposal, Propose
 from contracts.membership import ACTIONS, Action
-from node.admin.dev import _put
+from node.admin.dev import _submit
 from node.config import load_config
 from node.console.views import consortium
 from node.http.problems import Problem
-from node.http.routes.consortium import action_of, described
-from node.http.schemas.consortium import ActionWanted
-from node.server.wiring import running
+from node.http.routes.consortium import action_to_json, parse_action
+from node.http.schemas.consortium import ActionJson
+from node.server.wiring import run_node
 
 CITY = Consortium()
 FILE = joining_enrolment(CITY.ledger_id, "fisheries")
@@ -74,15 +74,15 @@ CASES: list[tuple[dict[str, Any], Action]] = [
         },
         membership.AdoptDocument("calendar", "health", FIRST),
     ),
-    ({"action": "raise-rules", "number": 2, "calls_off": True}, membership.RaiseRules(2, True)),
+    ({"action": "upgrade-rules", "number": 2, "cancel": True}, membership.UpgradeRules(2, True)),
     (
-        {"action": "name-issuer", "issuer": id_tokens.described()},
-        membership.NameIssuer(id_tokens.issuer()),
+        {"action": "add-issuer", "issuer": id_tokens.described()},
+        membership.AddIssuer(id_tokens.issuer()),
     ),
-    ({"action": "end-issuer", "url": id_tokens.URL}, membership.EndIssuer(id_tokens.URL)),
+    ({"action": "remove-issuer", "url": id_tokens.URL}, membership.RemoveIssuer(id_tokens.URL)),
 ]
 
-WANTED: TypeAdapter[ActionWanted] = TypeAdapter(ActionWanted)
+WANTED: TypeAdapter[ActionJson] = TypeAdapter(ActionJson)
 
 
 def test_every_action_has_a_case() -> None:
@@ -91,8 +91,8 @@ def test_every_action_has_a_case() -> None:
 
 @pytest.mark.parametrize(("sent", "action"), CASES, ids=[sent["action"] for sent, _ in CASES])
 def test_an_action_comes_in_and_is_shown(sent: dict[str, Any], action: Action) -> None:
-    assert action_of(WANTED.validate_python(sent)) == action
-    shown = described(action)
+    assert parse_action(WANTED.validate_python(sent)) == action
+    shown = action_to_json(action)
     assert shown["action"] == ACTIONS[type(action)].name == sent["action"]
     if "enrolment" in sent:
         assert shown["enrolment"]["fingerprint"] == FILE.fingerprint
@@ -111,11 +111,11 @@ def page_of(folder: Path, *decided: Action) -> str:
     """
 
     async def look() -> str:
-        async with running(load_config(founded(folder) / "node.toml")) as service:
+        async with run_node(load_config(founded(folder) / "node.toml")) as department:
             for number, action in enumerate(decided):
                 body = Propose(action, "as agreed")
-                await _put(service, "consortium.propose", body, str(number))
-            async with visiting(service, "delegate") as visit:
+                await _submit(department, "consortium.propose", body, str(number))
+            async with visiting(department, "delegate") as visit:
                 answer = await visit("/console/consortium")
                 assert answer.status_code == 200, answer.text
                 return answer.text
@@ -132,7 +132,7 @@ def test_the_page_shows_a_proposal_of_every_action(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = [opened(action) for _, action in CASES]
-    monkeypatch.setattr(consortium, "open_proposals", lambda *_, **__: found)
+    monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
     assert page_of(tmp_path).count("Vote for it") == len(CASES)
 
 
@@ -141,7 +141,7 @@ def test_a_department_repeats_its_vote_once_enough_are_for_a_proposal(
 ) -> None:
     """As after a suspension: fewer have to approve then."""
     found = [opened(membership.SuspendDepartment("health"), CastVote("housing", True, 1))]
-    monkeypatch.setattr(consortium, "open_proposals", lambda *_, **__: found)
+    monkeypatch.setattr(consortium, "get_open_proposals", lambda *_, **__: found)
     page = page_of(tmp_path)
     assert "It has enough votes." in page
     assert "Vote for it" in page
@@ -150,7 +150,7 @@ def test_a_department_repeats_its_vote_once_enough_are_for_a_proposal(
 def test_the_page_names_the_newest_decisions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(consortium, "DECIDED_MAX", 2)
+    monkeypatch.setattr(consortium, "CLOSED_MAX", 2)
     days = [membership.ChangeSetting("decide-days-open", days) for days in (2, 3, 4)]
     page = page_of(tmp_path, *days)
     assert re.findall(r"(\d) from now on", page) == ["4", "3"]
@@ -175,5 +175,5 @@ def test_an_enrolment_that_is_none_is_an_invalid_request() -> None:
     damaged = ENROLMENT | {"enrolment": "AAAA"}
     wanted = WANTED.validate_python({"action": "admit-node", "enrolment": damaged})
     with pytest.raises(Problem) as caught:
-        action_of(wanted)
+        parse_action(wanted)
     assert caught.value.kind == "invalid-request"

@@ -12,9 +12,9 @@ from fastapi.exceptions import RequestValidationError
 from pydantic import ValidationError
 from support.openapi import APP
 
-from node.http.problems import FAULTS_MAX, Problem, answer_validation
+from node.http.problems import ERRORS_MAX, Problem, handle_validation_error
 from node.http.routes.grants import check_term
-from node.http.schemas.sharing import SPELLINGS, CalendarBody, ExchangeRequestBody
+from node.http.schemas.sharing import PATTERN_DESCRIPTIONS, CalendarBody, ExchangeRequestBody
 
 LIMITS = {
     "string": {"maxLength", "pattern", "enum", "const", "format"},
@@ -50,7 +50,7 @@ def test_every_text_number_and_list_that_is_taken_has_a_limit() -> None:
             waiting += parts(schemas[name])
         limits = LIMITS.get(str(schema.get("type")))
         assert limits is None or limits & set(schema), schema
-        assert schema.get("pattern") in (None, *SPELLINGS), schema
+        assert schema.get("pattern") in (None, *PATTERN_DESCRIPTIONS), schema
     assert len(seen) > 20
 
 
@@ -66,10 +66,10 @@ def test_an_answer_names_the_first_faults_shortly_and_counts_the_others() -> Non
     with pytest.raises(ValidationError) as refused:
         CalendarBody.model_validate(calendar | {"y" * 1_000_000: 0})
     error = RequestValidationError(refused.value.errors()[::-1])
-    answer = asyncio.run(answer_validation(cast("Request", None), error))
+    answer = asyncio.run(handle_validation_error(cast("Request", None), error))
     problem = json.loads(answer.body)
-    assert len(problem["faults"]) == FAULTS_MAX and len(answer.body) < 10_000
-    assert problem["detail"].endswith(f"; and {2_001 - FAULTS_MAX} more")
+    assert len(problem["errors"]) == ERRORS_MAX and len(answer.body) < 10_000
+    assert problem["detail"].endswith(f"; and {2_001 - ERRORS_MAX} more")
 
 
 def test_a_misspelt_text_is_answered_in_words_and_not_by_a_pattern() -> None:
@@ -78,9 +78,9 @@ def test_a_misspelt_text_is_answered_in_words_and_not_by_a_pattern() -> None:
             {"grant_id": "5b88", "purpose": "service", "case": "A-17"}
         )
     error = RequestValidationError(refused.value.errors())
-    answer = asyncio.run(answer_validation(cast("Request", None), error))
+    answer = asyncio.run(handle_validation_error(cast("Request", None), error))
     detail = json.loads(bytes(answer.body))["detail"]
-    assert "at least the first 8" in detail and "dpv:ServiceProvision" in detail
+    assert "at least its first 8" in detail and "dpv:ServiceProvision" in detail
     assert "^" not in detail
 
 

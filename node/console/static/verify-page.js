@@ -1,0 +1,174 @@
+// Verifies the proof file that the user selects and displays what it proves. The file never leaves
+// the browser.
+//
+// All messages are in the page, already translated, as `<p data-message="name">` elements in the
+// template `#messages`. In them, `{name}` is a placeholder.
+
+import { ring } from "./ring.js";
+import { Refused, verify } from "./verify.js";
+
+const FILE_BYTES_MAX = 64 * 1024 * 1024;
+
+const [resultArea, drop, input, { content: messages }] = ["result", "drop", "file", "messages"].map((id) =>
+  document.getElementById(id),
+);
+// Plain "en" would format dates differently from the server-rendered pages.
+const language = document.documentElement.lang.replace(/^en$/, "en-GB");
+const trusted = { genesis: null, voters: null };
+
+const element = (name, ...parts) => {
+  const created = document.createElement(name);
+  created.append(...parts);
+  return created;
+};
+const message = (name) => messages.querySelector(`[data-message="${name}"]`).textContent;
+const title = (department) =>
+  messages.querySelector(`[data-department="${department}"]`)?.textContent ?? department;
+/** Returns the label of a record kind, purpose or legal basis. */
+const label = (name) => messages.querySelector(`[data-label="${name}"]`)?.textContent ?? name;
+const list = (parts) => new Intl.ListFormat(language).format(parts);
+const formatDateTime = (time) =>
+  new Intl.DateTimeFormat(language, { dateStyle: "long", timeStyle: "short" }).format(time);
+const formatDate = (time) => new Intl.DateTimeFormat(language, { dateStyle: "long" }).format(time);
+
+/** Substitutes values, in bold, for a message's placeholders. */
+const interpolate = (text, values) =>
+  text.split(/\{(\w+)\}/).map((part, index) => (index % 2 ? element("b", String(values[part])) : part));
+
+/** Returns a trust anchor file, which the offline page embeds and a node serves. */
+async function load(name) {
+  const embedded = document.getElementById(name);
+  if (embedded) return embedded.textContent;
+  const response = await fetch(`/verify/${name}.json`);
+  if (!response.ok) throw Object.assign(new Error(response.statusText), { code: "node-silent" });
+  return response.text();
+}
+
+/** Verifies a data subject's access log. The offline page has that verifier bundled. */
+async function checkAccessLog(...files) {
+  const { verifyUses: verifyLog } = typeof verifyUses === "function" ? { verifyUses } : await import("./uses.js");
+  return verifyLog(...files);
+}
+
+/** Returns the names of the messages that describe a result, and their placeholder values. */
+function summarize({ kind, facts, time_ms: time, ...result }) {
+  if (kind === "uses") {
+    const silent = result.offices.filter((office) => !office.is_whole || office.differing.length);
+    const count = result.offices.reduce((sum, office) => sum + office.uses, 0);
+    const { unopened, more, is_complete: isComplete } = result;
+    const ends = result.offices.filter((office) => office.is_whole).map((office) => office.until_ms);
+    const until = ends.length && formatDateTime(Math.min(...ends));
+    const names = list(silent.map((office) => title(office.department)));
+    const values = { person: result.identifiers[0], count, unopened, silent: names, until };
+    const uncounted = result.offices.some((office) => !office.confirmed.length);
+    const applies = {
+      complete: isComplete,
+      ends: until && !isComplete,
+      silent: silent.length,
+      unopened,
+      more,
+      uncounted: result.is_whole && uncounted,
+    };
+    const parts = Object.keys(applies).filter((name) => applies[name]);
+    return [["uses", ...parts.map((name) => `uses-${name}`)], values];
+  }
+  if (kind === "record") {
+    const created = formatDateTime(facts.created_ms);
+    return [["record"], { by: title(facts.department), kind: label(facts.record_kind), created }];
+  }
+  if (kind === "receipt") {
+    const rows = new Intl.NumberFormat(language).format(facts.rows);
+    return [["receipt"], { provider: title(facts.provider), rows }];
+  }
+  const { request, consumer, status } = facts;
+  const ended = status === "approved" && request.valid_until_ms <= time;
+  return [
+    [`grant-${ended ? "ended" : status}`],
+    {
+      consumer: title(consumer),
+      provider: title(request.provider),
+      dataset: request.dataset,
+      fields: list(request.fields),
+      until: formatDate(request.valid_until_ms - 1),
+    },
+  ];
+}
+
+/** Returns the rows of the details table as pairs of message name and content. */
+function details({ kind, facts, voters, height, time_ms: time, fingerprint }) {
+  const signers = voters.filter((voter) => voter.signed).map((voter) => title(voter.department));
+  const signerValues = { signers: list(signers), count: signers.length, all: voters.length };
+  const rows = [
+    ["who", interpolate(message("signers"), signerValues)],
+    ["when", interpolate(message("block"), { height, time: formatDateTime(time) })],
+  ];
+  if (kind === "grant") {
+    const { description, legal_reference: law, purpose, legal_basis: basis } = facts.request;
+    rows.push(["why", [description || label(purpose)]], ["law", [law || label(basis)]]);
+  }
+  if (kind === "uses") return [...rows, ["ledger", [element("code", fingerprint)]]];
+  const id = facts.exchange_id ?? facts.grant_id ?? facts.record_id;
+  const code = element("code", id);
+  return [...rows, [`${kind}-id`, [code]], ["ledger", [element("code", fingerprint)]]];
+}
+
+function buildTable(rows) {
+  const created = element("dl");
+  created.className = "facts";
+  for (const [name, value] of rows) {
+    created.append(element("dt", message(name)), element("dd", ...value));
+  }
+  return created;
+}
+
+function show(kind, ...parts) {
+  const notice = element("div", ...parts);
+  notice.className = `notice ${kind}`;
+  resultArea.replaceChildren(notice);
+}
+
+/** Returns an error's translation, looked up by its code, or else its English message. */
+function reason(error) {
+  const translation = messages.querySelector(`[data-reason="${error.code}"]`);
+  if (translation) return interpolate(translation.textContent, error.values);
+  return [Object.assign(element("span", error.message), { lang: "en" })];
+}
+
+function showFailure(heading, explanation, remedy) {
+  const rows = [["reason", explanation], ["remedy", [message(remedy)]]];
+  show("refused", element("h2", message(heading)), buildTable(rows));
+}
+
+async function check(file) {
+  if (!file) return;
+  resultArea.replaceChildren(element("p", message("checking")));
+  try {
+    if (file.size > FILE_BYTES_MAX) throw new Refused("too-long");
+    trusted.genesis ??= await load("genesis");
+    trusted.voters ??= await load("voters");
+    const text = await file.text();
+    const isAccessLog = text.startsWith('{"format":"concordat/uses/');
+    const result = await (isAccessLog ? checkAccessLog : verify)(text, trusted.genesis, trusted.voters);
+    const [names, values] = summarize(result);
+    const heading = element("h2", message("valid"));
+    const summary = element("p", ...interpolate(names.map(message).join(" "), values));
+    summary.className = "proven";
+    show("valid", ring(result.voters), element("div", heading, summary, buildTable(details(result))));
+  } catch (error) {
+    if (error instanceof Refused) showFailure("refused", reason(error), "download-again");
+    else showFailure("unchecked", reason(error), "use-command");
+  }
+}
+
+if (globalThis.isSecureContext) {
+  drop.hidden = false;
+  document.getElementById("insecure")?.remove();
+}
+input.addEventListener("change", () => check(input.files[0]));
+for (const kind of ["dragover", "dragleave", "drop"]) {
+  drop.addEventListener(kind, (event) => {
+    event.preventDefault();
+    drop.classList.toggle("over", kind === "dragover");
+    if (kind === "drop") check(event.dataTransfer.files[0]);
+  });
+}

@@ -1,0 +1,190 @@
+"""Converts datasets, grants and records from their ledger types to response schemas."""
+
+import base64
+from typing import Any
+
+import msgspec
+
+from contracts.catalogue import Dataset
+from contracts.grants import (
+    Emergency,
+    Grant,
+    GrantEvent,
+    PendingVersion,
+    check_grant_valid,
+    check_limits,
+    decision_deadline_ms,
+    get_next_action,
+)
+from contracts.limits import EXCHANGE_USAGE_MIN
+from contracts.registry import CONTRACTS
+from ledger.records import parse_leaf
+from node.http.schemas.sharing import (
+    DatasetView,
+    EmergencyView,
+    GrantEventView,
+    GrantView,
+    NextActionView,
+    PendingView,
+    RecordView,
+)
+from node.storage.leveldb import StateView
+
+
+def dataset_view(dataset: Dataset) -> DatasetView:
+    """Convert a dataset to its response schema."""
+    return DatasetView(
+        publisher=dataset.publisher,
+        name=dataset.offer.name,
+        title=dataset.title,
+        fields=[{"name": name, "type": kind} for name, kind in dataset.fields],
+        subject_field=dataset.subject_field,
+        classification=dataset.offer.classification,
+        sharing=dataset.offer.sharing,
+        authoritative=dataset.offer.authoritative,
+        version=dataset.version,
+        status=dataset.status,
+        document=dataset.document.hex(),
+        changed_height=dataset.changed_height,
+        co_approvers=list(dataset.offer.co_approvers),
+        derived_from=[grant_id.hex() for grant_id in dataset.offer.derived_from],
+        delivery=dataset.offer.delivery,
+    )
+
+
+def grant_view(view: StateView, grant: Grant, *, time_ms: int) -> GrantView:
+    """Convert a grant to its response schema, evaluating its validity at `time_ms`."""
+    request = grant.request
+    refusal = check_grant_valid(view, grant, time_ms=time_ms) or check_limits(
+        grant, EXCHANGE_USAGE_MIN, time_ms=time_ms
+    )
+    pending = None
+    if grant.pending is not None:
+        pending = _pending_view(view, grant, grant.pending, time_ms=time_ms)
+    return GrantView(
+        grant_id=grant.grant_id.hex(),
+        consumer=grant.consumer,
+        provider=request.provider,
+        dataset=request.dataset,
+        version=grant.version,
+        fields=list(request.fields),
+        purpose=request.purpose,
+        description=request.description,
+        legal_basis=request.legal_basis,
+        legal_reference=request.legal_reference,
+        valid_from_ms=request.valid_from_ms,
+        valid_until_ms=request.valid_until_ms,
+        limits=to_jsonable(request.limits),
+        onward=request.onward,
+        disclosure=request.disclosure,
+        deferred_until_ms=grant.disclosed_from_ms,
+        original_request=to_jsonable(grant.original_request),
+        co_approvers=list(grant.co_approvers),
+        status=grant.status,
+        reason=grant.reason,
+        allows_exchange=refusal is None,
+        denial_code=None if refusal is None else refusal.code,
+        requested=_event_view(grant.requested),
+        decided=_event_view(grant.decided),
+        suspended_by=list(grant.suspended_by),
+        pending=pending,
+        next_action=_next_action_view(view, grant, time_ms=time_ms),
+        overdue=pending is not None and pending.overdue,
+        emergency=None if grant.emergency is None else _emergency_view(grant.emergency),
+        exchanges=grant.exchanges,
+        rows=grant.rows,
+        size_bytes=grant.size_bytes,
+        acknowledged=grant.acknowledged,
+        voided=grant.voided,
+        denied=grant.denied,
+    )
+
+
+def _event_view(event: GrantEvent) -> GrantEventView:
+    return GrantEventView(
+        height=event.height, time_ms=event.time_ms, department=event.department, actor=event.actor
+    )
+
+
+def _pending_view(
+    view: StateView, grant: Grant, pending: PendingVersion, *, time_ms: int
+) -> PendingView:
+    due = decision_deadline_ms(view, pending)
+    return PendingView(
+        version=pending.version,
+        request=to_jsonable(grant.latest_request),
+        allowed=to_jsonable(pending.allowed),
+        stage=pending.stage,
+        sharing=pending.sharing,
+        deciders=list(pending.approvers(grant.request.provider)),
+        approved_by=list(pending.approved_by),
+        requested=_event_view(pending.requested),
+        due_ms=due,
+        overdue=due is not None and time_ms >= due,
+    )
+
+
+def _next_action_view(view: StateView, grant: Grant, *, time_ms: int) -> NextActionView | None:
+    upcoming = get_next_action(view, grant, time_ms=time_ms)
+    if upcoming is None:
+        return None
+    overdue = upcoming.due_ms is not None and time_ms >= upcoming.due_ms
+    return NextActionView(
+        departments=list(upcoming.departments),
+        action=upcoming.action,
+        due_ms=upcoming.due_ms,
+        overdue=overdue,
+    )
+
+
+def _emergency_view(emergency: Emergency) -> EmergencyView:
+    review = emergency.review
+    return EmergencyView(
+        situation=emergency.situation,
+        confirmed=None if emergency.confirmed is None else _event_view(emergency.confirmed),
+        review_due_ms=emergency.review_due_ms,
+        verdict=None if review is None else review.verdict,
+        findings=None if review is None else review.findings,
+        reviewed=None if review is None else _event_view(review.event),
+    )
+
+
+def record_view(leaf: bytes, *, leaf_index: int, height: int, raw: bytes | None) -> RecordView:
+    """Convert a record to its response schema, with the body decoded."""
+    record = parse_leaf(leaf)
+    header = record.header
+    attached = None
+    if header.attached is not None:
+        attached = {
+            "form": header.attached.form,
+            "digest": header.attached.digest.hex(),
+            "count": header.attached.count,
+            "size_bytes": header.attached.size_bytes,
+        }
+    return RecordView(
+        record_id=record.record_id.hex(),
+        leaf_index=leaf_index,
+        height=height,
+        kind=header.kind,
+        department=header.department,
+        actor=header.actor,
+        key=header.key.hex(),
+        created_ms=header.created_ms,
+        valid_until_ms=header.valid_until_ms,
+        body=to_jsonable(CONTRACTS[header.kind].body.decode(bytes(header.body))),
+        attached=attached,
+        raw=None if raw is None else base64.b64encode(raw).decode("ascii"),
+    )
+
+
+def to_jsonable(value: Any) -> Any:
+    """Convert a wire-format value to JSON types: structs to objects, bytes to hexadecimal."""
+    if value is None or isinstance(value, str | int):
+        return value  # the common case
+    if isinstance(value, bytes):
+        return value.hex()
+    if isinstance(value, msgspec.Struct):
+        return {name: to_jsonable(getattr(value, name)) for name in value.__struct_fields__}
+    if isinstance(value, list | tuple):
+        return [to_jsonable(part) for part in value]
+    return value
