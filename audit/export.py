@@ -46,7 +46,7 @@ class Unexportable(Exception):
 def exported(source: KeyValueReader, genesis: GenesisFile) -> Iterator[tuple[str, bytes]]:
     """Yield paths and contents of files, the checkpoint last.
 
-    Raises Unexportable, Unreadable, and Malformed if a leaf is missing.
+    Raises Unexportable, SourceUnreadable, and Malformed if a leaf is missing.
     """
     certificates = list(_certificates(source))
     if not certificates:

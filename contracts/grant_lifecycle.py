@@ -455,7 +455,9 @@ def _get_pending(
     if pending is None:
         return Refusal("already-decided", f"the grant is {grant.status} and has no pending version")
     if pending.version != version:
-        return Refusal("version-mismatch", f"the pending version is {pending.version}, not {version}")
+        return Refusal(
+            "version-mismatch", f"the pending version is {pending.version}, not {version}"
+        )
     if pending.stage not in stages:
         return Refusal("already-decided", f"version {version} is {pending.stage}")
     return grant, pending

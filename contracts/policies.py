@@ -49,7 +49,7 @@ class Citation(Format, frozen=True):
         document: SHA-256 of the dataset's current policy document.
         engine: The policy engine that evaluated it.
         policies: The determining policies, sorted and unique. Each is identified by its `@id`, or
-            by `get_policy` followed by its zero-based index.
+            by `policy` followed by its zero-based index.
     """
 
     document: Hash

@@ -178,7 +178,7 @@ class VerifiedEvidence:
 
     @property
     def vouched_departments(self) -> tuple[str, ...]:
-        """Accused departments identified only by founders: either they or the founders are guilty."""
+        """Accused departments identified only by founders. Either side may be the guilty one."""
         return tuple(sorted({node.department for node in self.accused if node.vouched_by}))
 
     def facts(self) -> dict[str, Any]:

@@ -31,11 +31,11 @@ from ledger.evidence import (
     Evidence,
     ProposedTwice,
     SignedOther,
+    SignedProposal,
     SignedText,
     SignedTwice,
     parse_evidence,
 )
-from ledger.evidence import SignedProposal as KeptProposal
 from ledger.genesis import Genesis
 from ledger.statements import proposal_of_digest
 from ledger.types import Hash, Natural, NodeId, Positive, PublicKey, Signature
@@ -267,7 +267,7 @@ _ENTRY_DECODER = msgspec.msgpack.Decoder(tuple[_StoredEntry, Hash])
 
 
 class _ServedProposal(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A proposal as a running node serves it: the signed values without the entry (formats.md 15)."""
+    """A proposal as a node serves it: the signed values without the entry (formats.md 15)."""
 
     proposer: NodeId
     term: Natural
@@ -405,7 +405,7 @@ def _evidence_statements(evidence: Evidence, ledger_id: bytes) -> Statements:
             return statements
 
 
-def _to_proposal_signature(stored: KeptProposal, ledger_id: bytes) -> ProposalSignature:
+def _to_proposal_signature(stored: SignedProposal, ledger_id: bytes) -> ProposalSignature:
     return ProposalSignature(
         ledger_id,
         stored.proposer,

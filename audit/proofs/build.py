@@ -190,14 +190,14 @@ class Prover:
                 self._certificate.to_note(),
                 part.leaf,
             ).to_bytes()
-            check_tlog_proof(data, TrustRoot(self._genesis, self.voter_chain()))
+            check_tlog_proof(data, TrustRoot(self._genesis, self.voters()))
         except LedgerError as error:
             raise Unprovable(
                 f"the store does not yield a valid proof: {error}", _CORRUPT_REMEDY
             ) from None
         return data
 
-    def voter_chain(self) -> bytes:
+    def voters(self) -> bytes:
         """Build the voter chain file, which verification needs once the voters have changed."""
         if self._cached_voter_chain is None:
             try:
@@ -232,7 +232,7 @@ class Prover:
                     f"the proof has {len(data)} bytes, at most {PROOF_BYTES_MAX} are allowed",
                     "Prove its records individually.",
                 )
-            check_proof(data, self._genesis, self.voter_chain())
+            check_proof(data, self._genesis, self.voters())
         except LedgerError as error:
             raise Unprovable(
                 f"the store does not yield a valid proof: {error}", _CORRUPT_REMEDY

@@ -363,8 +363,8 @@ def _describe_grant(value: Grant) -> Description:
         f"{value.decided.department} ({value.decided.actor}){reason}.",
         *(
             (
-                f"{suspension.event.department} ({suspension.event.actor}) suspended it too, for the "
-                f"reason: {suspension.reason}."
+                f"{suspension.event.department} ({suspension.event.actor}) suspended it too, "
+                f"for the reason: {suspension.reason}."
             )
             for suspension in value.also_suspended
         ),
@@ -415,7 +415,7 @@ def _verify_absence(statement: AbsenceStatement, certified: _CertifiedView) -> D
 
 
 def _get_refusal_code(certified: _CertifiedView, value: Grant) -> str:
-    """Return the refusal code that prevents reading under the grant at the certified block's time."""
+    """Return the refusal code that makes the grant unusable at the certified block's time."""
     refusal = check_grant_usable(certified, value, time_ms=certified.header.time_ms)
     if refusal is None:
         raise InvalidProof("absence", f"grant {value.grant_id.hex()} does let the consumer read")

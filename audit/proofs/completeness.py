@@ -70,7 +70,7 @@ def build_completeness_proofs(
     Raises:
         Unprovable: A proof cannot be built, or it disagrees with the tables.
     """
-    voters = prover.voter_chain()
+    voters = prover.voters()
     yield "voters.json", voters
     match name:
         case "timeline":
@@ -85,7 +85,7 @@ def _prove_timeline(
     prover: Prover, genesis: GenesisFile, run_query: QueryRunner, grant_id: str
 ) -> Iterator[tuple[str, bytes]]:
     data = prover.timeline(bytes.fromhex(grant_id))
-    facts = check_proof(data, genesis, prover.voter_chain()).facts
+    facts = check_proof(data, genesis, prover.voters()).facts
     proved = [entry["record_id"] for entry in facts["records"]]
     queried = {
         record_id: details
@@ -115,7 +115,7 @@ def _prove_emergencies(
     prover: Prover, genesis: GenesisFile, run_query: QueryRunner
 ) -> Iterator[tuple[str, bytes]]:
     data = prover.emergencies()
-    facts = check_proof(data, genesis, prover.voter_chain()).facts
+    facts = check_proof(data, genesis, prover.voters()).facts
     queried = {
         grant_id for (grant_id,) in run_query("SELECT grant_id FROM grants WHERE emergency", {})
     }
@@ -130,7 +130,7 @@ def _prove_readers(
     prover: Prover, genesis: GenesisFile, run_query: QueryRunner, dataset: str
 ) -> Iterator[tuple[str, bytes]]:
     publisher, _, name = dataset.partition("/")
-    voters = prover.voter_chain()
+    voters = prover.voters()
 
     def facts(data: bytes) -> dict[str, Any]:
         return check_proof(data, genesis, voters).facts

@@ -50,9 +50,7 @@ def check_timeline(grant: Grant, records: Sequence[tuple[int, Record]]) -> None:
         else:
             totals[subkind] += line.count
     if not matches_head(grant.events, event_ids):
-        raise InvalidProof(
-            "timeline", "its events do not match the list that the state commits to"
-        )
+        raise InvalidProof("timeline", "its events do not match the list that the state commits to")
     if not matches_head(grant.receipts, receipt_items):
         raise InvalidProof(
             "timeline", "its receipts do not match the list that the state commits to"

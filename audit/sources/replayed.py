@@ -24,7 +24,7 @@ class ReplayedSource:
     is_full_store = False
 
     def __init__(self, genesis: GenesisFile, source: LedgerSource) -> None:
-        """Replay the leaves. Raises SourceUnreadable if they are not a valid ledger for `genesis`."""
+        """Replay the leaves. Raises SourceUnreadable if they are invalid under `genesis`."""
         self._source = source
         self._values: dict[bytes, bytes] = {store_keys.GENESIS_MARK: genesis.genesis_bytes}
         replay = Replay(genesis)

@@ -20,12 +20,12 @@ FINDINGS: dict[str, Explanation] = {
         "The store cannot be opened or read.", "Copy the directory again from a stopped node."
     ),
     "ledger-mismatch": Explanation(
-        "The ledger does not belong to this genesis file. This is no evidence of misbehaviour.",
+        "The ledger does not belong to this genesis file. This does not indicate misbehaviour.",
         "Use this ledger's genesis file, and confirm its fingerprint by telephone.",
     ),
     "blocks-missing": Explanation(
-        "The copy is from a new node that is still backfilling older blocks. This is no evidence "
-        "of misbehaviour.",
+        "The copy is from a new node that is still backfilling older blocks. This does not "
+        "indicate misbehaviour.",
         "Use a copy from another node, or copy this one again once `blocks_missing` in GET "
         "/v1/status is 0.",
     ),

@@ -119,7 +119,7 @@ class NonceTracker:
         self._pairs[record_key + nonce] = leaf_index
 
     def take_unsaved(self) -> dict[bytes, bytes]:
-        """Move the pairs in memory into a sorted run, and return its chunks by scratch store key."""
+        """Move the pairs in memory into a sorted run, and return its chunks by store key."""
         rows = [pair + index.to_bytes(8, "big") for pair, index in sorted(self._pairs.items())]
         self._pairs.clear()
         chunks = [

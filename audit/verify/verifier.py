@@ -501,7 +501,9 @@ class Verifier:
         if config_change is not None:
             self._expected_config_changes[header.height] = config_change
         try:
-            replayed = self._replay.execute_candidates(header, candidates, attachments_verified=True)
+            replayed = self._replay.execute_candidates(
+                header, candidates, attachments_verified=True
+            )
         except Malformed as error:  # the successor's genesis does not match the state
             self._add_finding("genesis-invalid", location, str(error))
             raise _Abort from None

@@ -140,8 +140,8 @@ class AutoApprover:
             first = store_keys.list_item_key(list_id, number=0)
             last = store_keys.list_item_key(list_id, number=2**64 - 1)
             for number, (_, grant_id) in enumerate(self._node.store.scan(first, last)):
-                grant_state = get_grant(self._node.view(), grant_id)
-                if grant_state is not None and grant_state.pending is not None:
+                grant = get_grant(self._node.view(), grant_id)
+                if grant is not None and grant.pending is not None:
                     await self._start_decision(grant_id)
                 elif number % SCAN_BATCH_SIZE == 0:
                     await asyncio.sleep(0)
@@ -211,39 +211,37 @@ class AutoApprover:
     def _get_policy_input(self, grant_id: bytes) -> _PolicyInput | None:
         """Return the policy input for a grant, or None if no policy has to decide it."""
         view = self._node.view()
-        grant_state = get_grant(view, grant_id)
-        if grant_state is None or grant_state.pending is None:
+        grant = get_grant(view, grant_id)
+        if grant is None or grant.pending is None:
             return None
-        request = grant_state.latest_request
+        request = grant.latest_request
         if request.provider != self._author.department:
             return None
         active_policy = get_policy(view, request.provider, request.dataset)
         if active_policy is None or active_policy.document is None:
             return None
-        dataset_state = get_dataset(view, request.provider, request.dataset)
-        if dataset_state is None:
+        dataset = get_dataset(view, request.provider, request.dataset)
+        if dataset is None:
             return None
         return _PolicyInput(
-            grant_state,
-            dataset_state,
+            grant,
+            dataset,
             active_policy.document,
-            self._stacks_limits(view, grant_state),
+            self._stacks_limits(view, grant),
         )
 
-    def _stacks_limits(self, view: View, grant_state: Grant) -> bool:
+    def _stacks_limits(self, view: View, grant: Grant) -> bool:
         """Return True if a request with limits is a renewal, or follows a used or open one."""
-        request = grant_state.latest_request
+        request = grant.latest_request
         if not _has_quantity_limits(request.limits):
             return False
-        if grant_state.status != "requested":  # a renewal resets the limits
+        if grant.status != "requested":  # a renewal resets the limits
             return True
-        list_id = hash_key(
-            consumer_grants_list(grant_state.consumer, request.provider, request.dataset)
-        )
+        list_id = hash_key(consumer_grants_list(grant.consumer, request.provider, request.dataset))
         first = store_keys.list_item_key(list_id, number=0)
         last = store_keys.list_item_key(list_id, number=EARLIER_REQUESTS_MAX)
         for _, grant_id in self._node.store.scan(first, last):
-            if grant_id == grant_state.grant_id:
+            if grant_id == grant.grant_id:
                 return False
             earlier = get_grant(view, grant_id)
             assert earlier is not None, "a listed grant exists"
@@ -268,12 +266,12 @@ def _has_quantity_limits(limits: Limits) -> bool:
 
 def _evaluate_policy(policy_input: _PolicyInput, text: str) -> Format | None:
     """Return the body of the decision record, or None if a steward has to decide."""
-    grant_state = policy_input.grant
-    assert grant_state.pending is not None, "the grant has a pending version"
+    grant = policy_input.grant
+    assert grant.pending is not None, "the grant has a pending version"
     decision = decide(
         text,
-        consumer=grant_state.consumer,
-        request=grant_state.latest_request,
+        consumer=grant.consumer,
+        request=grant.latest_request,
         offered=policy_input.dataset,
     )
     if decision.verdict == "steward" or (
@@ -281,8 +279,8 @@ def _evaluate_policy(policy_input: _PolicyInput, text: str) -> Format | None:
     ):
         return None
     citation = Citation(policy_input.policy_digest, ENGINE, decision.policies)
-    version = grant_state.pending.version
+    version = grant.pending.version
     if decision.verdict == "permit":
-        return GrantPermit(grant_state.grant_id, version, citation)
+        return GrantPermit(grant.grant_id, version, citation)
     reason = f"forbidden by policy: {', '.join(decision.policies)}"[:500]
-    return GrantForbid(grant_state.grant_id, version, citation, reason)
+    return GrantForbid(grant.grant_id, version, citation, reason)

@@ -398,30 +398,28 @@ class BulkImporter:
         """
         view = self._node.executed_view()
         for grant_id in sorted(grant_ids) if self._tag_keys is not None else ():
-            grant_state = get_grant(view, grant_id)
-            if grant_state is None or grant_state.subjects_epoch:
+            grant = get_grant(view, grant_id)
+            if grant is None or grant.subjects_epoch:
                 continue
-            dataset_state = get_dataset(
-                view, grant_state.request.provider, grant_state.request.dataset
-            )
-            is_own = grant_state.request.provider == self._author.department
-            if is_own and dataset_state is not None and dataset_state.needs_tags:
+            dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+            is_own = grant.request.provider == self._author.department
+            if is_own and dataset is not None and dataset.needs_tags:
                 assert self._tag_keys is not None
                 with contextlib.suppress(RpcError):
-                    await self._tag_keys.get_or_create(grant_state)
+                    await self._tag_keys.get_or_create(grant)
 
     def _predict_rejections(
         self, entries: Sequence[StreamEntry]
     ) -> Sequence[ports.Rejected | None]:
         """Predict which entries of one grant the next block would reject."""
         grant_id = entries[0].grant_id
-        grant_state = get_grant(self._node.executed_view(), grant_id)
-        if grant_state is None:
+        grant = get_grant(self._node.executed_view(), grant_id)
+        if grant is None:
             return [ports.Rejected("unknown-grant", grant_id.hex())] * len(entries)
 
         def line(count: int, rows: int, size_bytes: int) -> ReceiptLine | Line:
             if self._side == "r":
-                return _build_receipt_line(grant_state, bytes(32), count, rows, size_bytes)
+                return _build_receipt_line(grant, bytes(32), count, rows, size_bytes)
             return Line(grant_id, count, bytes(32))
 
         amounts = [_amounts(entry) for entry in entries]
@@ -550,8 +548,8 @@ class BulkImporter:
         acknowledged: list[Line] = []
         start = 0
         for grant_id, part in _group_by_grant(entries).items():
-            grant_state = get_grant(view, grant_id)
-            if grant_state is None:
+            grant = get_grant(view, grant_id)
+            if grant is None:
                 return RefusedStreamEntry(part[0].position, "unknown-grant", grant_id.hex())
             root = root_of(leaves[start : start + len(part)])
             start += len(part)
@@ -562,7 +560,7 @@ class BulkImporter:
                     return RefusedStreamEntry(
                         part[0].position, "invalid-lines", "too many rows or bytes"
                     )
-                lines.append(_build_receipt_line(grant_state, root, len(part), rows, size_bytes))
+                lines.append(_build_receipt_line(grant, root, len(part), rows, size_bytes))
         if self._side == "r":
             return Receipts(tuple(lines))
         return Acknowledgements(tuple(acknowledged))
@@ -646,12 +644,10 @@ def _amounts(entry: StreamEntry) -> tuple[int, int]:
 
 
 def _build_receipt_line(
-    grant_state: Grant, root: bytes, count: int, rows: int, size_bytes: int
+    grant: Grant, root: bytes, count: int, rows: int, size_bytes: int
 ) -> ReceiptLine:
-    terms = (grant_state.version, grant_state.request.purpose, grant_state.request.legal_basis)
-    return ReceiptLine(
-        grant_state.grant_id, *terms, count, rows, size_bytes, root, grant_state.subjects_epoch
-    )
+    terms = (grant.version, grant.request.purpose, grant.request.legal_basis)
+    return ReceiptLine(grant.grant_id, *terms, count, rows, size_bytes, root, grant.subjects_epoch)
 
 
 def _group_by_grant(entries: Sequence[StreamEntry]) -> dict[bytes, list[StreamEntry]]:

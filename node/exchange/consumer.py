@@ -165,23 +165,23 @@ class Consumer:
             ExchangeRefused: The exchange was refused or failed. The code is `repeated-exchange` if
                 the provider's node no longer has the earlier attempt.
         """
-        grant_state = self._get_grant(data_request.grant_id)
+        grant = self._get_grant(data_request.grant_id)
         try:
             attempt = previous or self._create_attempt(
-                data_request, grant_state, repeatable=persist is not None
+                data_request, grant, repeatable=persist is not None
             )
         except QueryRefused as error:
             raise ExchangeRefused("query-refused", str(error)) from None
         if not self._slots.acquire(data_request.actor):
             raise ExchangeRefused("busy", f"{self.in_flight} exchanges are in progress")
         request = attempt.request
-        result = self._create_result(data_request.actor, grant_state)
+        result = self._create_result(data_request.actor, grant)
         response = None
         entry = _build_vault_entry(attempt, data_request)
         try:
             response = await self._fetch_and_verify(
                 attempt,
-                grant_state,
+                grant,
                 result,
                 entry,
                 timeout_s,
@@ -226,7 +226,7 @@ class Consumer:
     async def _fetch_and_verify(
         self,
         attempt: Attempt,
-        grant_state: Grant,
+        grant: Grant,
         result: SpooledResult,
         entry: ConsumerEntry,
         timeout_s: float,
@@ -240,7 +240,7 @@ class Consumer:
         """
         request = attempt.request
         await self._vault.ready()
-        header = await self._fetcher.fetch(attempt, grant_state, result, timeout_s, persist)
+        header = await self._fetcher.fetch(attempt, grant, result, timeout_s, persist)
         entry.receipt_record, entry.response_blinding = (
             header.receipt_record,
             header.response_blinding,
@@ -250,9 +250,7 @@ class Consumer:
             entry.tag_proofs = header.subjects.proofs
         stored = self._store_entry(request, entry)
         await asyncio.sleep(0)  # start the write, so that it overlaps with verification
-        receipt, height, leaf_index = await self._verifier.verify(
-            request, grant_state, header, timeout_s
-        )
+        receipt, height, leaf_index = await self._verifier.verify(request, grant, header, timeout_s)
         await stored
         if result.is_small:
             single_chunk = verify_content(request, receipt, result, header.next_offset)
@@ -285,12 +283,12 @@ class Consumer:
             raise ExchangeRefused(
                 "host-key-not-allowed", f"this node does not currently act for {department}"
             )
-        grant_state = get_grant(view, grant_id)
-        if grant_state is None:
+        grant = get_grant(view, grant_id)
+        if grant is None:
             raise ExchangeRefused("unknown-grant", grant_id.hex())
-        if grant_state.consumer != department:
-            raise ExchangeRefused("not-the-consumer", f"{grant_state.consumer} holds this grant")
-        return grant_state
+        if grant.consumer != department:
+            raise ExchangeRefused("not-the-consumer", f"{grant.consumer} holds this grant")
+        return grant
 
     async def check_grant_valid(self, grant_id: bytes, version: int, *, timeout_s: float) -> None:
         """Check, after a read barrier, that data under this grant version may still be delivered.
@@ -302,13 +300,13 @@ class Consumer:
             raise ExchangeRefused(
                 "no-leader", "no leader could confirm that the grant is still valid"
             )
-        grant_state = get_grant(self._node.executed_view(), grant_id)
-        assert grant_state is not None, "the grant of a completed exchange exists"
+        grant = get_grant(self._node.executed_view(), grant_id)
+        assert grant is not None, "the grant of a completed exchange exists"
         refusal = check_grant_valid(
-            self._node.executed_view(), grant_state, time_ms=self._node.ledger_clock.now_ms()
+            self._node.executed_view(), grant, time_ms=self._node.ledger_clock.now_ms()
         )
-        if refusal is None and grant_state.version != version:
-            refusal = Refusal("version-mismatch", f"the current version is {grant_state.version}")
+        if refusal is None and grant.version != version:
+            refusal = Refusal("version-mismatch", f"the current version is {grant.version}")
         if refusal is not None:
             raise ExchangeRefused(refusal.code, refusal.detail)
 
@@ -322,9 +320,9 @@ class Consumer:
         Raises:
             ExchangeRefused: The spool is full or its disk is unavailable.
         """
-        grant_state = get_grant(self._node.executed_view(), request.grant_id)
-        assert grant_state is not None, "the grant of a completed exchange exists"
-        result = self._create_result(app, grant_state)
+        grant = get_grant(self._node.executed_view(), request.grant_id)
+        assert grant is not None, "the grant of a completed exchange exists"
+        result = self._create_result(app, grant)
 
         def fill() -> None:
             for chunk in chunks:
@@ -380,15 +378,15 @@ class Consumer:
     def _now() -> float:
         return asyncio.get_running_loop().time()
 
-    def _create_result(self, actor: str, grant_state: Grant) -> SpooledResult:
-        return self._spool.begin(owner=(actor, grant_state.request.provider))
+    def _create_result(self, actor: str, grant: Grant) -> SpooledResult:
+        return self._spool.begin(owner=(actor, grant.request.provider))
 
     def _create_attempt(
-        self, data_request: DataRequest, grant_state: Grant, *, repeatable: bool
+        self, data_request: DataRequest, grant: Grant, *, repeatable: bool
     ) -> Attempt:
         """Build the request for a new exchange. Raise `QueryRefused` if the query is invalid."""
-        dataset_state = get_dataset(
-            self._node.executed_view(), grant_state.request.provider, grant_state.request.dataset
+        dataset = get_dataset(
+            self._node.executed_view(), grant.request.provider, grant.request.dataset
         )
         case_blinding, actor_blinding = secrets.token_bytes(32), secrets.token_bytes(32)
         actor = (data_request.official or data_request.actor).encode()
@@ -400,9 +398,9 @@ class Consumer:
             exchange_id=secrets.token_bytes(32),
             consumer=self._author.department,
             actor=commitment(ledger_id, role="actor", blinding=actor_blinding, content=actor),
-            grant_version=grant_state.version,
+            grant_version=grant.version,
             purpose=data_request.purpose,
-            fields=data_request.fields or grant_state.request.fields,
+            fields=data_request.fields or grant.request.fields,
             query=encode_query(data_request.query),
             request_blinding=secrets.token_bytes(32),
             case=commitment(
@@ -412,10 +410,8 @@ class Consumer:
             repeatable=repeatable,
             sign_in=data_request.sign_in,
         )
-        if dataset_state is not None:
-            parse_request_query(
-                request, grant_state, dataset_state
-            )  # keeps malformed queries off the ledger
+        if dataset is not None:
+            parse_request_query(request, grant, dataset)  # keeps malformed queries off the ledger
         return Attempt(request, case_blinding, actor_blinding, self._node.events.height)
 
 

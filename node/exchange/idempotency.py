@@ -152,8 +152,8 @@ class IdempotentExchanges:
         await self._consumer.check_grant_valid(
             request.grant_id, request.grant_version, timeout_s=timeout_s
         )
-        grant_state = self._get_grant(request.grant_id)
-        if grant_state.voided != entry.voided and await asyncio.to_thread(
+        grant = self._get_grant(request.grant_id)
+        if grant.voided != entry.voided and await asyncio.to_thread(
             is_voided,
             self._node.store,
             request.exchange_id,
@@ -169,7 +169,7 @@ class IdempotentExchanges:
             log.warning("cannot read stored response", error=str(error), remedy=error.remedy)
             return None
         self._consumer.acknowledger.acknowledge_stored(
-            entry.attempt, stored.receipt_record, stored.leaf_index, grant_state.request.provider
+            entry.attempt, stored.receipt_record, stored.leaf_index, grant.request.provider
         )
         return DataResponse(
             request.exchange_id,
@@ -185,9 +185,9 @@ class IdempotentExchanges:
         )
 
     def _get_grant(self, grant_id: bytes) -> Grant:
-        grant_state = get_grant(self._node.view(), grant_id)
-        assert grant_state is not None, "the grant of an attempt exists"
-        return grant_state
+        grant = get_grant(self._node.view(), grant_id)
+        assert grant is not None, "the grant of an attempt exists"
+        return grant
 
 
 def _digest(data_request: DataRequest) -> bytes:

@@ -40,16 +40,16 @@ def export_openings(
 
 def queried_subjects(view: View, entry: Entry) -> frozenset[str]:
     """Return the identifiers of the data subjects that an exchange's query names, if any."""
-    grant_state = get_grant(view, entry.grant_id)
-    assert grant_state is not None, "the grant of an exchange exists"
-    dataset_state = get_dataset(view, grant_state.request.provider, grant_state.request.dataset)
-    assert dataset_state is not None, "the dataset of an approved grant exists"
-    fields = [SourceField(name, kind) for name, kind in dataset_state.fields]
+    grant = get_grant(view, entry.grant_id)
+    assert grant is not None, "the grant of an exchange exists"
+    dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+    assert dataset is not None, "the dataset of an approved grant exists"
+    fields = [SourceField(name, kind) for name, kind in dataset.fields]
     try:
         query = parse_query(entry.query, fields)
     except QueryRefused:
         return frozenset()
-    return named_subjects(query, dataset_state.subject_field) or frozenset()
+    return named_subjects(query, dataset.subject_field) or frozenset()
 
 
 def _open_request(vault: Vault, view: View, entry: ProviderEntry) -> Asked:

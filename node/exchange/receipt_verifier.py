@@ -44,7 +44,7 @@ class ReceiptVerifier:
     async def verify(
         self,
         request: ExchangeRequest,
-        grant_state: Grant,
+        grant: Grant,
         header: ReleaseHeader,
         timeout_s: float,
     ) -> tuple[Receipt, int, int]:
@@ -58,7 +58,7 @@ class ReceiptVerifier:
         Raises:
             ExchangeRefused: The receipt is missing or does not match, or a field is not granted.
         """
-        ungranted = sorted(set(request.fields) - set(grant_state.request.fields))
+        ungranted = sorted(set(request.fields) - set(grant.request.fields))
         if ungranted:
             raise ExchangeRefused("field-not-granted", ", ".join(ungranted))
         location = await wait_until_certified(
@@ -66,7 +66,7 @@ class ReceiptVerifier:
         )
         if location is None:
             raise ExchangeRefused("receipt-missing", "the receipt is not certified at this node")
-        receipt, epoch = self._find_receipt(request, grant_state, header, location.leaf_index)
+        receipt, epoch = self._find_receipt(request, grant, header, location.leaf_index)
         ledger_id = self._node.ledger_id
         expected_commitment = request_commitment(ledger_id, request)
         commitments = (receipt.request, receipt.case, receipt.actor)
@@ -80,7 +80,7 @@ class ReceiptVerifier:
             content=root_of(header.hashes),
         ):
             raise ExchangeRefused("receipt-mismatch", "the content does not match the receipt")
-        if not await self._has_expected_subjects(request, grant_state, header, receipt, epoch):
+        if not await self._has_expected_subjects(request, grant, header, receipt, epoch):
             detail = "the receipt's data subjects differ from those in the query"
             raise ExchangeRefused("receipt-mismatch", detail)
         return receipt, location.height, location.leaf_index
@@ -88,7 +88,7 @@ class ReceiptVerifier:
     async def _has_expected_subjects(
         self,
         request: ExchangeRequest,
-        grant_state: Grant,
+        grant: Grant,
         header: ReleaseHeader,
         receipt: Receipt,
         epoch: int,
@@ -98,11 +98,11 @@ class ReceiptVerifier:
         Also True if the query names no subjects. `epoch` is that of the tag key.
         """
         view = self._node.executed_view()
-        dataset_state = get_dataset(view, grant_state.request.provider, grant_state.request.dataset)
-        if dataset_state is None or dataset_state.subject_field is None:
+        dataset = get_dataset(view, grant.request.provider, grant.request.dataset)
+        if dataset is None or dataset.subject_field is None:
             return True
         subjects = named_subjects(
-            parse_request_query(request, grant_state, dataset_state), dataset_state.subject_field
+            parse_request_query(request, grant, dataset), dataset.subject_field
         )
         if subjects is None:
             return True
@@ -117,11 +117,11 @@ class ReceiptVerifier:
         return root == receipt.subjects_root
 
     def _find_receipt(
-        self, request: ExchangeRequest, grant_state: Grant, header: ReleaseHeader, index: int
+        self, request: ExchangeRequest, grant: Grant, header: ReleaseHeader, index: int
     ) -> tuple[Receipt, int]:
         """Return the receipt from the grant's line of its record, and the epoch of its tags."""
         line = self._lines.find_line(
-            index, header.item, department=grant_state.request.provider, grant_id=request.grant_id
+            index, header.item, department=grant.request.provider, grant_id=request.grant_id
         )
         if line is not None:
             assert isinstance(line, ReceiptLine), "a receipt's line"

@@ -127,7 +127,7 @@ class ReleaseFetcher:
     async def fetch(
         self,
         attempt: Attempt,
-        grant_state: Grant,
+        grant: Grant,
         result: SpooledResult,
         timeout_s: float,
         persist: PersistAttempt | None,
@@ -137,7 +137,7 @@ class ReleaseFetcher:
         Once a node may have received the request there is no failover, because another node would
         issue a second receipt. After a lost connection, the release resumes at the next chunk.
         """
-        provider = grant_state.request.provider
+        provider = grant.request.provider
         view = self._node.executed_view()
         serving_member = get_member(view, get_serving_department(view, provider))
         assert serving_member is not None, "a grant's provider is a member"

@@ -29,23 +29,23 @@ class Reservations:
     def __init__(self) -> None:
         self._accounts: dict[bytes, _Account] = {}
 
-    def begin(self, grant_state: Grant, *, time_ms: int) -> Refusal | None:
+    def begin(self, grant: Grant, *, time_ms: int) -> Refusal | None:
         """Reserve the smallest amount for a new exchange, or return the refusal if over a limit.
 
         The grant must come from the latest state that this node has executed.
         """
-        refusal = self._reserve(grant_state, EXCHANGE_USAGE_MIN, Counts(), time_ms)
+        refusal = self._reserve(grant, EXCHANGE_USAGE_MIN, Counts(), time_ms)
         if refusal is None:
-            self._accounts[grant_state.grant_id].in_progress += 1
+            self._accounts[grant.grant_id].in_progress += 1
         return refusal
 
-    def enlarge(self, grant_state: Grant, amount: Counts, *, time_ms: int) -> Refusal | None:
+    def enlarge(self, grant: Grant, amount: Counts, *, time_ms: int) -> Refusal | None:
         """Replace the minimal reservation with `amount`.
 
         Returns:
             None, or the refusal if a limit would be exceeded. The minimal reservation then remains.
         """
-        return self._reserve(grant_state, amount, EXCHANGE_USAGE_MIN, time_ms)
+        return self._reserve(grant, amount, EXCHANGE_USAGE_MIN, time_ms)
 
     def reduce(self, grant_id: bytes, reserved: Counts) -> None:
         """Shrink an exchange's reservation from `reserved` to the smallest amount."""
@@ -61,14 +61,12 @@ class Reservations:
             del self._accounts[grant_id]
 
     def _reserve(
-        self, grant_state: Grant, amount: Counts, reserved: Counts, time_ms: int
+        self, grant: Grant, amount: Counts, reserved: Counts, time_ms: int
     ) -> Refusal | None:
-        account = self._accounts.get(grant_state.grant_id) or _Account(grant_state.total)
+        account = self._accounts.get(grant.grant_id) or _Account(grant.total)
         others = account.total.minus(reserved)
-        refusal = check_limits(
-            grant_state, others.minus(grant_state.total).plus(amount), time_ms=time_ms
-        )
+        refusal = check_limits(grant, others.minus(grant.total).plus(amount), time_ms=time_ms)
         if refusal is None:
             account.total = others.plus(amount)
-            self._accounts[grant_state.grant_id] = account
+            self._accounts[grant.grant_id] = account
         return refusal

@@ -190,12 +190,12 @@ class _SubjectCollector:
     something about each. Otherwise the subjects are those in the rows, in row order.
     """
 
-    def __init__(self, dataset_state: Dataset, job: _ReadJob) -> None:
+    def __init__(self, dataset: Dataset, job: _ReadJob) -> None:
         self._named = job.named
         self._column: int | None = None
-        if dataset_state.subject_field is not None:
+        if dataset.subject_field is not None:
             names = [field.name for field in job.fields]
-            self._column = names.index(dataset_state.subject_field)
+            self._column = names.index(dataset.subject_field)
         self.identifiers = dict.fromkeys(sorted(job.named or ()))
 
     def collect(self, rows: Iterator[Row], *, width: int) -> Iterator[Row]:
@@ -240,25 +240,25 @@ class ResponseBuilder:
         self._short_pool, self._long_pool = SourcePool(), SourcePool()
         self._unresponsive: set[str] = set()  # datasets whose latest read failed or timed out
 
-    async def prepare(self, request: ExchangeRequest, grant_state: Grant) -> PreparedResponse:
+    async def prepare(self, request: ExchangeRequest, grant: Grant) -> PreparedResponse:
         """Read the data for an authorized request.
 
         Raises:
             Denied: The request is refused for a reason that does not depend on the data.
             RpcError: The source, the spool or the tag key is unavailable, or the node is busy.
         """
-        dataset_state = get_dataset(
-            self._node.executed_view(), grant_state.request.provider, grant_state.request.dataset
+        dataset = get_dataset(
+            self._node.executed_view(), grant.request.provider, grant.request.dataset
         )
-        assert dataset_state is not None, "the dataset of an approved grant exists"
-        job = self._plan_read(request, grant_state, dataset_state)
-        key = await self._tag_keys.get_or_create(grant_state) if dataset_state.needs_tags else None
+        assert dataset is not None, "the dataset of an approved grant exists"
+        job = self._plan_read(request, grant, dataset)
+        key = await self._tag_keys.get_or_create(grant) if dataset.needs_tags else None
         result = self._spool.begin(owner=(request.consumer,))
         timeout_s = self._limits.source_timeout_ms / 1000 + 1.0
-        metrics, name, started_s = self._node.measures, dataset_state.offer.name, time.monotonic()
+        metrics, name, started_s = self._node.measures, dataset.offer.name, time.monotonic()
         is_short = job.named is not None and len(job.named) <= SHORT_QUERY_SUBJECTS_MAX
         future = (self._short_pool if is_short else self._long_pool).read(
-            partial(self._run_job, request, grant_state, dataset_state, job, key, result),
+            partial(self._run_job, request, grant, dataset, job, key, result),
             consumer=request.consumer,
             source=name,
             timeout_s=timeout_s,
@@ -284,7 +284,7 @@ class ResponseBuilder:
             if not isinstance(failure, Denied) or (job.named and job.subjects is None):
                 raise failure from None
             no_subjects = None if key is None else _Subjects(key.epoch)
-            return self.prepare_refusal(request, grant_state, failure, job.subjects or no_subjects)
+            return self.prepare_refusal(request, grant, failure, job.subjects or no_subjects)
         finally:
             finished_s = job.finished_s or time.monotonic()
             metrics.source_read.labels(name).observe(finished_s - started_s)
@@ -299,7 +299,7 @@ class ResponseBuilder:
     def prepare_refusal(
         self,
         request: ExchangeRequest,
-        grant_state: Grant,
+        grant: Grant,
         denied: Denied,
         subjects: "_Subjects | None",
     ) -> PreparedResponse:
@@ -312,10 +312,10 @@ class ResponseBuilder:
         Raises:
             RpcError: The spool is full or its disk is unavailable.
         """
-        dataset_state = get_dataset(
-            self._node.executed_view(), grant_state.request.provider, grant_state.request.dataset
+        dataset = get_dataset(
+            self._node.executed_view(), grant.request.provider, grant.request.dataset
         )
-        assert dataset_state is not None, "the dataset of an approved grant exists"
+        assert dataset is not None, "the dataset of an approved grant exists"
         result = self._spool.begin(owner=(request.consumer,))
         try:
             for chunk in encode_chunks(request.fields, ()):
@@ -323,10 +323,10 @@ class ResponseBuilder:
             result.finish()
         except (SpoolFull, Unavailable) as error:
             result.discard()
-            raise _translate_error(error, dataset_state.offer.name) from None
+            raise _translate_error(error, dataset.offer.name) from None
         if subjects is not None and not subjects.named:
             subjects = _Subjects(subjects.epoch)
-        prepared = self._build_response(request, grant_state, result, EXCHANGE_USAGE_MIN, subjects)
+        prepared = self._build_response(request, grant, result, EXCHANGE_USAGE_MIN, subjects)
         prepared.denied = denied
         return prepared
 
@@ -342,26 +342,24 @@ class ResponseBuilder:
         denied = Denied(refusal.code, refusal.detail)
         return self.prepare_refusal(prepared.request, prepared.grant, denied, prepared.subjects)
 
-    def _plan_read(
-        self, request: ExchangeRequest, grant_state: Grant, dataset_state: Dataset
-    ) -> _ReadJob:
+    def _plan_read(self, request: ExchangeRequest, grant: Grant, dataset: Dataset) -> _ReadJob:
         """Select the source, the requested and subject columns, and parse the query."""
-        name = dataset_state.offer.name
+        name = dataset.offer.name
         source = self._sources.for_dataset(name)
         if source is None and name != ACCESS_LOG_DATASET:
             raise RpcError("no-source", f"{name} has no source at this node")
-        types = dict(dataset_state.fields)
+        types = dict(dataset.fields)
         names = list(request.fields)
-        if dataset_state.subject_field is not None and dataset_state.subject_field not in names:
-            names.append(dataset_state.subject_field)
+        if dataset.subject_field is not None and dataset.subject_field not in names:
+            names.append(dataset.subject_field)
         try:
-            query = parse_request_query(request, grant_state, dataset_state)
+            query = parse_request_query(request, grant, dataset)
         except QueryRefused as error:
             raise Denied("query-refused", str(error)) from None
-        refusal = check_subjects_named(query, grant_state, dataset_state)
+        refusal = check_subjects_named(query, grant, dataset)
         if refusal is not None:
             raise Denied(refusal.code, refusal.detail)
-        named = named_subjects(query, dataset_state.subject_field)
+        named = named_subjects(query, dataset.subject_field)
         if name == ACCESS_LOG_DATASET:
             try:
                 source = self._access_log.source(request, named)
@@ -370,10 +368,7 @@ class ResponseBuilder:
         assert source is not None, "checked above"
         return _ReadJob(
             source,
-            tuple(
-                SourceField(name, types[name], name == dataset_state.subject_field)
-                for name in names
-            ),
+            tuple(SourceField(name, types[name], name == dataset.subject_field) for name in names),
             query,
             named,
         )
@@ -381,8 +376,8 @@ class ResponseBuilder:
     def _run_job(
         self,
         request: ExchangeRequest,
-        grant_state: Grant,
-        dataset_state: Dataset,
+        grant: Grant,
+        dataset: Dataset,
         job: _ReadJob,
         key: TagKey | None,
         result: SpooledResult,
@@ -398,19 +393,19 @@ class ResponseBuilder:
         """
         job.started_s = time.monotonic()
         if key is not None and job.named is not None:
-            self._vault.check_subject_limit(key, job.named, grant_state.request.limits.subjects_max)
-        collector = _SubjectCollector(dataset_state, job)
+            self._vault.check_subject_limit(key, job.named, grant.request.limits.subjects_max)
+        collector = _SubjectCollector(dataset, job)
         try:
             limited_rows = self._spool_rows(request, job, collector, result)
         except (QueryRefused, SourceMisbehaved) as error:
-            self._unresponsive.discard(dataset_state.offer.name)
+            self._unresponsive.discard(dataset.offer.name)
             if job.named and not isinstance(error, SourceBroken):
-                self._tag_subjects(grant_state, key, job, collector)
+                self._tag_subjects(grant, key, job, collector)
             raise
-        self._unresponsive.discard(dataset_state.offer.name)
-        self._tag_subjects(grant_state, key, job, collector)
+        self._unresponsive.discard(dataset.offer.name)
+        self._tag_subjects(grant, key, job, collector)
         amount = Counts(1, round_up_count(limited_rows.count), round_up_bytes(result.size_bytes))
-        prepared = self._build_response(request, grant_state, result, amount, job.subjects)
+        prepared = self._build_response(request, grant, result, amount, job.subjects)
         if limited_rows.more:
             prepared.next_offset = (job.query.offset or 0) + limited_rows.count
         return prepared
@@ -447,7 +442,7 @@ class ResponseBuilder:
         return limited_rows
 
     def _tag_subjects(
-        self, grant_state: Grant, key: TagKey | None, job: _ReadJob, collector: _SubjectCollector
+        self, grant: Grant, key: TagKey | None, job: _ReadJob, collector: _SubjectCollector
     ) -> None:
         """Tag the response's data subjects and count them against the grant. Blocking.
 
@@ -464,14 +459,14 @@ class ResponseBuilder:
             key,
             tuple(collector.identifiers),
             proofs=named,
-            subjects_max=grant_state.request.limits.subjects_max,
+            subjects_max=grant.request.limits.subjects_max,
         )
         job.subjects = _Subjects(key.epoch, tagged, named)
 
     def _build_response(
         self,
         request: ExchangeRequest,
-        grant_state: Grant,
+        grant: Grant,
         result: SpooledResult,
         amount: Counts,
         subjects: _Subjects | None,
@@ -502,8 +497,8 @@ class ResponseBuilder:
             ),
             request.created_ms,
         )
-        granted = grant_state.request
-        grant_terms = (grant_state.version, granted.purpose, granted.legal_basis)
+        granted = grant.request
+        grant_terms = (grant.version, granted.purpose, granted.legal_basis)
         subject_proofs = None
         if subjects is not None and subjects.named:
             proofs = b"".join([subject.proof for subject in tagged])
@@ -511,7 +506,7 @@ class ResponseBuilder:
         terms = ReceiptTerms(*grant_terms, epoch)
         return PreparedResponse(
             request,
-            grant_state,
+            grant,
             terms,
             result,
             blinding,
@@ -592,9 +587,7 @@ def _discard_abandoned(done: "asyncio.Future[PreparedResponse]", result: Spooled
     result.discard()
 
 
-def parse_request_query(
-    request: ExchangeRequest, grant_state: Grant, dataset_state: Dataset
-) -> Query:
+def parse_request_query(request: ExchangeRequest, grant: Grant, dataset: Dataset) -> Query:
     """Parse and validate the query of a request.
 
     A query may filter only by granted fields and the subject field, because a filter on any other
@@ -607,11 +600,11 @@ def parse_request_query(
     """
     if len(set(request.fields)) < len(request.fields):
         raise QueryRefused("the request lists a field twice")
-    filterable_names = {*grant_state.request.fields, dataset_state.subject_field}
-    fields = [SourceField(name, kind) for name, kind in dataset_state.fields]
+    filterable_names = {*grant.request.fields, dataset.subject_field}
+    fields = [SourceField(name, kind) for name, kind in dataset.fields]
     filterable = [field for field in fields if field.name in filterable_names]
     query = parse_query(request.query, filterable, published=fields)
-    requests_all = query.select_all or (query.has_where and dataset_state.subject_field is None)
+    requests_all = query.select_all or (query.has_where and dataset.subject_field is None)
     if not query.conditions and not requests_all:
         raise QueryRefused(
             'the query has no conditions: select rows with {"where": {field: value}}, or send '
@@ -620,11 +613,9 @@ def parse_request_query(
     return query
 
 
-def check_subjects_named(
-    query: Query, grant_state: Grant, dataset_state: Dataset
-) -> Refusal | None:
+def check_subjects_named(query: Query, grant: Grant, dataset: Dataset) -> Refusal | None:
     """Return a refusal if the grant requires named subjects and the query names none."""
-    subject = dataset_state.subject_field
-    if not grant_state.request.limits.subjects_named or named_subjects(query, subject) is not None:
+    subject = dataset.subject_field
+    if not grant.request.limits.subjects_named or named_subjects(query, subject) is not None:
         return None
     return Refusal("subjects-not-named", f"a condition = or in on {subject}")

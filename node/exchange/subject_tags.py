@@ -88,20 +88,20 @@ class TagKeys:
         self._cache: LRUCache[bytes, TagKey] = LRUCache(CACHED_KEYS_MAX)
         self._lookups: dict[bytes, asyncio.Task[TagKey]] = {}
 
-    async def get_or_create(self, grant_state: Grant) -> TagKey:
+    async def get_or_create(self, grant: Grant) -> TagKey:
         """Return a grant's current key, generating and recording one if necessary.
 
         Raises:
             RpcError: The key could not be fetched, stored or recorded.
         """
-        cached = self._cache.get(grant_state.grant_id)
-        if cached is not None and cached.epoch == grant_state.subjects_epoch:
+        cached = self._cache.get(grant.grant_id)
+        if cached is not None and cached.epoch == grant.subjects_epoch:
             return cached
-        lookup = self._lookups.get(grant_state.grant_id)
+        lookup = self._lookups.get(grant.grant_id)
         if lookup is None:
-            lookup = asyncio.create_task(self._load_or_create(grant_state.grant_id))
-            self._lookups[grant_state.grant_id] = lookup
-            lookup.add_done_callback(lambda _: self._lookups.pop(grant_state.grant_id))
+            lookup = asyncio.create_task(self._load_or_create(grant.grant_id))
+            self._lookups[grant.grant_id] = lookup
+            lookup.add_done_callback(lambda _: self._lookups.pop(grant.grant_id))
         return await asyncio.shield(lookup)
 
     async def fetch_seed(self, grant_id: bytes, epoch: int, public_key: bytes) -> bytes | None:
@@ -113,9 +113,9 @@ class TagKeys:
             RpcError: A node that may have the key does not respond, or a new key was not recorded.
         """
         seed = await self._fetch_from_peers(public_key)
-        grant_state = get_grant(self._node.executed_view(), grant_id)
-        if seed is None and grant_state is not None and grant_state.subjects_epoch == epoch:
-            await self.get_or_create(grant_state)
+        grant = get_grant(self._node.executed_view(), grant_id)
+        if seed is None and grant is not None and grant.subjects_epoch == epoch:
+            await self.get_or_create(grant)
         return seed
 
     async def serve(self, sender: bytes, body: bytes) -> AsyncIterator[Part]:
@@ -138,9 +138,9 @@ class TagKeys:
     async def _load_or_create(self, grant_id: bytes) -> TagKey:
         for _ in range(ATTEMPTS_MAX):
             view = self._node.executed_view()
-            grant_state = get_grant(view, grant_id)
-            assert grant_state is not None, "the grant of an exchange exists"
-            epoch = grant_state.subjects_epoch
+            grant = get_grant(view, grant_id)
+            assert grant is not None, "the grant of an exchange exists"
+            epoch = grant.subjects_epoch
             public_key = get_subject_tag_key(view, grant_id, epoch)
             if public_key is not None:
                 seed = self._vault.get_tag_key(public_key) or await self._fetch_from_peers(

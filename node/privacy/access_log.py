@@ -201,8 +201,8 @@ class AccessLogService:
             details.append(None)
             if not isinstance(entry, ConsumerEntry):
                 continue
-            grant_state = get_grant(view, entry.grant_id)
-            if grant_state is None or not is_disclosed(grant_state, now_ms):
+            grant = get_grant(view, entry.grant_id)
+            if grant is None or not is_disclosed(grant, now_ms):
                 continue
             if identifiers & queried_subjects(view, entry):
                 details[-1] = AccessDetails(

@@ -72,20 +72,16 @@ class PortalGrantManager:
             await self._submit("dataset.publish", offer, document=encode(DESCRIPTION))
         for portal in portal_departments:  # per portal: the list of all requests is unbounded
             list_key = consumer_grants_list(portal, department, ACCESS_LOG_DATASET)
-            for grant_state in islice(
+            for grant in islice(
                 _iter_grants(self._node, list_key, reverse=True), RECENT_GRANTS_MAX
             ):
-                is_pending = grant_state.status == "requested" and grant_state.pending
+                is_pending = grant.status == "requested" and grant.pending
                 # Under a deferred grant, people would not see who read their log.
-                if is_pending and grant_state.request.disclosure != "deferred":
-                    await self._submit("grant.approve", GrantApprove(grant_state.grant_id))
+                if is_pending and grant.request.disclosure != "deferred":
+                    await self._submit("grant.approve", GrantApprove(grant.grant_id))
         for provider in active if department in portal_departments else ():
-            dataset_state = get_dataset(view, provider, ACCESS_LOG_DATASET)
-            if (
-                dataset_state is not None
-                and dataset_state.status == "offered"
-                and self._needs_grant(provider)
-            ):
+            dataset = get_dataset(view, provider, ACCESS_LOG_DATASET)
+            if dataset is not None and dataset.status == "offered" and self._needs_grant(provider):
                 await self._submit("grant.request", self._build_request(view, provider))
 
     def _has_personal_data(self) -> bool:
@@ -95,12 +91,12 @@ class PortalGrantManager:
         return any(parse_dataset(value).subject_field is not None for _, value in entries)
 
     def _needs_grant(self, provider: str) -> bool:
-        grant_state = latest_portal_grant(self._node, self._author.department, provider)
-        if grant_state is None:
+        grant = latest_portal_grant(self._node, self._author.department, provider)
+        if grant is None:
             return True
         renewal_ms = self._node.ledger_clock.now_ms() + RENEW_BEFORE_MS
-        is_open = grant_state.status not in (*MANUAL_STATUSES, "requested")
-        return is_open and grant_state.request.valid_until_ms <= renewal_ms
+        is_open = grant.status not in (*MANUAL_STATUSES, "requested")
+        return is_open and grant.request.valid_until_ms <= renewal_ms
 
     def _build_request(self, view: View, provider: str) -> GrantRequest:
         now_ms = self._node.ledger_clock.now_ms()
@@ -147,6 +143,6 @@ def _iter_grants(node: Node, list_key: bytes, *, reverse: bool = False) -> Itera
     """Yield the grants in a list on the ledger."""
     view, prefix = node.view(), LIST_ITEM + hash_key(list_key)
     for _, grant_id in node.store.scan(prefix, prefix + b"\xff" * 8, reverse=reverse):
-        grant_state = get_grant(view, grant_id)
-        assert grant_state is not None, "a listed grant is in the state"
-        yield grant_state
+        grant = get_grant(view, grant_id)
+        assert grant is not None, "a listed grant is in the state"
+        yield grant

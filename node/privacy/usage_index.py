@@ -492,10 +492,8 @@ class UsageIndexer:
         entry = self._vault.get(exchange_id)
         if not isinstance(entry, ProviderEntry):
             return None
-        grant_state = get_grant(self._node.view(), entry.grant_id)
-        if grant_state is None or (
-            until_ms is not None and not is_disclosed(grant_state, until_ms)
-        ):
+        grant = get_grant(self._node.view(), entry.grant_id)
+        if grant is None or (until_ms is not None and not is_disclosed(grant, until_ms)):
             return None
         return OpenedTags(entry.subjects_blinding, tuple(sorted(entry.subject_tags)))
 

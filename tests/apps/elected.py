@@ -51,4 +51,4 @@ def proofs_after(branch: Branch) -> Iterator[bytes]:
 
 def chain_of(branch: Branch) -> bytes:
     """The ledger's voter chain."""
-    return Prover(branch.genesis, branch).voter_chain()
+    return Prover(branch.genesis, branch).voters()

@@ -25,7 +25,7 @@ def simulated(count: int) -> Iterator[tuple[GenesisFile, Prover, Disk]]:
             disk = max(world.disks.values(), key=lambda each: each.tip_height)
             genesis = consortium(world.options.nodes, world.options.voters).genesis_file
             prover = Prover(genesis, disk)
-            if json.loads(prover.voter_chain())["changes"]:
+            if json.loads(prover.voters())["changes"]:
                 count -= 1
                 yield genesis, prover, disk
 

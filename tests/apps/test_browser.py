@@ -123,7 +123,7 @@ def compare_simulated(verify_js: Path, count: int, step: int) -> None:
     """The same of records in simulated ledgers whose voters have changed, and of voter chains."""
     chance = random.Random(step)
     for genesis, prover, disk in simulated(count):
-        trusted, voters = genesis.to_json(), prover.voter_chain()
+        trusted, voters = genesis.to_json(), prover.voters()
         proofs = [each for each in proofs_of(genesis, prover, disk) if b'"kind": "record"' in each]
         files: list[tuple[bytes, bytes, bytes | None]] = []
         for proof in proofs[:: step // 5 + 1]:

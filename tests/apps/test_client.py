@@ -98,7 +98,7 @@ def test_a_refusal_has_a_code_and_a_remedy(node: Developing) -> None:
         client.exchange(node.grant_id, purpose="dpv:Marketing", case="A-1", query=ADA)
     assert caught.value.code == "purpose-mismatch" and caught.value.remedy in str(caught.value)
     born = {"where": {"born": "1990-01-31"}}
-    with client_of(node) as client, pytest.raises(Problem, match="does not name") as caught:
+    with client_of(node) as client, pytest.raises(Problem, match="does not include") as caught:
         client.exchange(node.grant_id, purpose=PURPOSE, case="A-1", query=born)
     assert (caught.value.code, caught.value.remedy) == ("query-refused", QueryRefused.remedy)
     with client_of(node) as client, pytest.raises(ConcordatError, match="genesis"):

@@ -145,7 +145,7 @@ def compare_simulated(count: int, *, step: int) -> None:
     """Both agree on proofs of so many ledgers, on their voter chains, and on changes of both."""
     chance = random.Random(count)
     for genesis, prover, disk in simulated(count):
-        comparison, voters = Comparison(genesis, prover.voter_chain()), prover.voter_chain()
+        comparison, voters = Comparison(genesis, prover.voters()), prover.voters()
         for proof in proofs_of(genesis, prover, disk):
             try_all(comparison, proof, chance, flips=10 * step, changes=step, source="simulated")
         Comparison(genesis).judge(prover.emergencies())  # many need the voter chain, some do not

@@ -57,7 +57,7 @@ def leaves_a_receipt_out(world: World) -> set[str]:
 @attack(
     "outsider",
     "forged completeness",
-    "refused: they are not the whole list of the dataset's grants",
+    "refused: its list of the dataset's grants is incomplete",
     THE_CHECK,
 )
 def hides_a_grant(world: World) -> set[str]:
@@ -83,7 +83,9 @@ def denies_a_grant_that_there_is(world: World) -> set[str]:
     return proof_refused(msgspec.structs.replace(proof, statement=statement).to_json(), world)
 
 
-@attack("outsider", "altered proof", "refused: it is not that of the certified block", THE_CHECK)
+@attack(
+    "outsider", "altered proof", "refused: it is not the header of the certified block", THE_CHECK
+)
 def proves_with_another_ledgers_certificate(world: World) -> set[str]:
     """Puts the certificate and header of another ledger under a proof."""
     other = Branch(Consortium(settings=(("record-skew-ms", 1_000),)))
@@ -114,7 +116,7 @@ def doctors_the_voter_chain(world: World) -> set[str]:
     world.branch.decide(ChangeVoters((), (ids["housing"],)))
     world.branch.change_voters()
     world.branch.certify(world.consortium.departments)
-    chain = json.loads(prover(world).voter_chain())
+    chain = json.loads(prover(world).voters())
     signers = chain["changes"][0]["certificate"]["signers"]
     del signers[1:]
     compact = json.dumps(chain, separators=(",", ":")).encode()

@@ -52,7 +52,7 @@ def test_the_city_answers_its_three_questions(browser: "Browser", node: Developi
     expect(page.get_by_text("for a decision.")).to_be_visible()
     row = page.get_by_role("row", name="Registry")
     expect(row).to_contain_text("Service Desk")
-    expect(row).to_contain_text("another purpose than its grant")
+    expect(row).to_contain_text("purpose does not match the grant")
     expect(page.get_by_text("There is no earlier week")).to_be_visible()
     page.get_by_label("What stops if a register fails?").select_option("registry")
     page.get_by_role("button", name="Show").first.click()

@@ -225,7 +225,7 @@ def test_a_reader_asks_for_more_time_and_for_nothing_else(city: City) -> None:
     assert "This request changes a grant." in provider.locator("main").inner_text()
     decide(provider, "Approve")
     assert "It waits" not in provider.locator("main").inner_text()
-    last = Translator("en").date(int((today + timedelta(days=90)).timestamp() * 1000))
+    last = Translator("en").format_date(int((today + timedelta(days=90)).timestamp() * 1000))
     assert f"Last day\n{last}\n" in provider.locator("main").inner_text()
 
 
@@ -373,7 +373,7 @@ def test_the_last_day_is_the_same_on_each_page(city: City) -> None:
     desk.get_by_label("Legal basis").select_option("dpv:LegalObligation")
     desk.get_by_label("Last day").fill(last.isoformat())
     desk.get_by_role("button", name="Send the request").click()
-    day = Translator("en").date(Translator("en").midnight_ms(last.isoformat()))
+    day = Translator("en").format_date(Translator("en").midnight_ms(last.isoformat()))
     assert f"Last day\n{day}\n" in desk.locator("main").inner_text()
     owner = city.person("tax-office")
     owner.goto(f"/console/requests/{desk.url.rpartition('/')[2]}")

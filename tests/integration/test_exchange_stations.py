@@ -48,12 +48,12 @@ def test_the_end_of_an_exchange_is_found_within_limits(
             await asyncio.sleep(0.05)
         assert found.receipt_ms and found.certified_ms
         assert found.certified_ms <= found.end_ms
-        for limit in ("LEAVES_MAX", "ATTACHED_BYTES_MAX"):
+        for limit in ("SCAN_LEAVES_MAX", "SCAN_BYTES_MAX"):
             with monkeypatch.context() as limited:
                 limited.setattr(exchange, limit, 0)
                 limited.setattr(exchange, "_find_outcome", lambda *_: None)
                 found = await course()
-                assert (found.end_ms, found.is_searched) == (None, False)
+                assert (found.end_ms, found.is_search_complete) == (None, False)
 
     run(tmp_path, scene)
 
@@ -100,7 +100,7 @@ def test_only_those_who_decide_and_audit_see_the_names_of_colleagues(tmp_path: P
             session = sessions.start_with_roles("ben", "Ben", (role,))
             request = Request({"type": "http"})
             known = people, GrantCache(), InquiryCache()
-            return PageContext(request, department, Translator("en"), *known, session).name_of(ann)
+            return PageContext(request, department, Translator("en"), *known, session).display_name(ann)
 
         assert [seen(role) for role in ("steward", "auditor", "app")] == ["Ann", "Ann", ann]
 

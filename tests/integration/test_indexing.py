@@ -148,7 +148,7 @@ def test_a_provider_that_leaves_out_a_use_is_named_by_the_department_that_counts
         known = await counted(pair)
         assert (known.confirmed, known.differing) == ((), ("service-desk",))
         [alarm] = pair.consumer.node.alarms.of("usage-index-mismatch")
-        assert "registry's index of uses" in alarm and "lacks a use" in alarm
+        assert "registry's usage index" in alarm and "omits an access" in alarm
         proof = Path(alarm.rpartition("The proof is ")[2]).read_bytes()
         proved = check_proof(proof, pair.consumer.node.genesis)
         assert proved.facts["provider"] == "registry"

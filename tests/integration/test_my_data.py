@@ -31,7 +31,9 @@ class Visitors:
     def __init__(self, pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
         self.console = Console(pair.consumer)
         self.token = ""
-        client = SimpleNamespace(returned=self._returned, state_cookie=lambda _: ("X-State", ""))
+        client = SimpleNamespace(
+            handle_callback=self._returned, state_cookie_header=lambda _: ("X-State", "")
+        )
         monkeypatch.setattr(my_data, "_get_client", lambda *_: client)
 
     async def _returned(self, _: Any) -> TokenResponse:

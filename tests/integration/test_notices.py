@@ -71,7 +71,7 @@ def test_each_thing_is_announced_once_and_once_more_before_its_deadline(
             second = await bench.write(
                 bench.consumer, "grant.request", msgspec.structs.replace(bench.plain, onward=True)
             )
-            await looking.look()
+            await looking.poll()
             [mail] = server.mails
             assert mail["Envelope-To"] == f"{TO}, deputy@registry.example"
             assert mail["Subject"] == "Concordat: Waiting for you (2)"
@@ -80,19 +80,19 @@ def test_each_thing_is_announced_once_and_once_more_before_its_deadline(
                 assert f"https://data.example/console/requests/{grant_id.hex()}\n" in text
             assert "A request waits for your decision: Residents\nDeadline: " in text
             assert "trying out" not in text  # neither reasons nor people
-            await looking.look()
-            await Notifier(department, GrantCache()).look()  # as after a restart
+            await looking.poll()
+            await Notifier(department, GrantCache()).poll()  # as after a restart
             assert len(server.mails) == 1
 
             monkeypatch.setattr(notifications, "REMINDER_MS", 2**50)  # its deadline is near now
-            await looking.look()
+            await looking.poll()
             assert len(server.mails) == 1, "the same department has just caused one"
             monkeypatch.setattr(notifications, "COOLDOWN_MS", 0)
             for _ in range(2):
-                await looking.look()
+                await looking.poll()
             assert len(server.mails) == 2
             (department.node.config.path("spool") / ANNOUNCED_FILE).write_text("damaged")
-            await Notifier(department, GrantCache()).look()
+            await Notifier(department, GrantCache()).poll()
             assert len(server.mails) == 3
 
     run(tmp_path, scene)
@@ -109,27 +109,27 @@ def test_a_mail_waits_for_its_server_and_votes_go_to_delegates(tmp_path: Path) -
         question = InquiryOpen("registry", "rate", asked, 0, "Why so many?")
         await bench.write(bench.consumer, "inquiry.open", question)
         with pytest.raises(Unavailable, match="Connection refused"):
-            await looking.look()
+            await looking.poll()
         with mail_server(port=server.port) as server:
             server.refused |= {TO, "deputy@registry.example"}
             with pytest.raises(Unavailable, match="nobody has this address"):
-                await looking.look()
+                await looking.poll()
             [to_mayor] = server.mails  # the delegates get theirs all the same
             server.refused.remove("deputy@registry.example")
-            await looking.look()
+            await looking.poll()
             _, to_deputy = server.mails
             assert to_deputy["Envelope-To"] == "deputy@registry.example"
             assert to_mayor["Envelope-To"] == "mayor@registry.example"
             why = "An auditor’s question waits for your answer: Residents\nhttps://data.example/"
-            assert f"{why}console/questions/" in to_deputy.get_content()
-            vote = "A proposal waits for your vote: how long a proposal takes ballots: 24 hours"
+            assert f"{why}console/inquiries/" in to_deputy.get_content()
+            vote = "A proposal waits for your vote: how long a proposal accepts ballots: 24 hours"
             assert vote in to_mayor.get_content()
             reply = GrantReply(asked, "What for?")
             await bench.write(department, "grant.ask", reply)
-            await looking.look()
+            await looking.poll()
             assert len(server.mails) == 2  # now it is the consumer's turn
             theirs = Notifier(configured(bench.consumer, server, "zh-Hans"), GrantCache())
-            await theirs.look()
+            await theirs.poll()
             assert server.mails[-1]["Subject"] == "Concordat: 待您处理 (1)"
             assert "关于您申请的一个问题等待您答复: Residents" in server.mails[-1].get_content()
 
@@ -146,7 +146,7 @@ def test_many_questions_of_one_department_hide_nobody_elses(
         first = await bench.write(bench.provider, "inquiry.open", question)
         many = [await bench.write(bench.consumer, "inquiry.open", question) for _ in range(4)]
         with open_snapshot(bench.provider) as view:
-            known = [each.inquiry_id for each in InquiryCache().between(view)]
+            known = [each.inquiry_id for each in InquiryCache().between_departments(view)]
         assert known == [many[3], many[2], first]
 
     run(tmp_path, scene)
@@ -161,7 +161,7 @@ def test_many_questions_of_one_person_hide_nobody_elses(
     async def scene(bench: Bench) -> None:
         def open_to(department: str) -> list[bytes]:
             with open_snapshot(bench.provider) as view:
-                return [each.inquiry_id for each in known.to(view, department)]
+                return [each.inquiry_id for each in known.unanswered(view, department)]
 
         known = InquiryCache()
         why = InquiryOpen("registry", TOPIC, None, 0, "Why?")
@@ -177,8 +177,8 @@ def test_many_questions_of_one_person_hide_nobody_elses(
         await bench.write(bench.provider, "inquiry.reply", InquiryReply(first, "You moved."))
         assert first not in open_to("registry") and explain in open_to("registry")
         with open_snapshot(bench.provider) as view:
-            assert [each.inquiry_id for each in known.between(view)] == [explain]
-            assert known.offices(view, "service-desk") == ["registry", "service-desk"]
+            assert [each.inquiry_id for each in known.between_departments(view)] == [explain]
+            assert known.recipients(view, "service-desk") == ["registry", "service-desk"]
 
     run(tmp_path, scene)
 
@@ -200,9 +200,9 @@ def test_many_requests_of_one_department_hide_nobody_elses(
         await bench.write(bench.provider, "grant.request", flats)
         now_ms = bench.provider.node.clock.now_ms()
         with open_snapshot(bench.provider) as view:
-            waiting = [each.consumer for each in GrantCache().waiting(view, now_ms=now_ms)]
+            waiting = [each.consumer for each in GrantCache().awaiting_action(view, now_ms=now_ms)]
             assert sorted(waiting) == ["registry", "service-desk"]
-            [reader] = GrantCache().under(view, "registry", "residents", now_ms=now_ms)
+            [reader] = GrantCache().for_dataset(view, "registry", "residents", now_ms=now_ms)
             assert reader.grant_id == bench.plain_id  # those that wait do not hide it
 
     run(tmp_path, scene)
@@ -285,11 +285,11 @@ def test_of_a_departments_nodes_one_sends_until_another_takes_over(
             standby = Notifier(configured(second, server), GrantCache())
             guests = Notifier(replace(second, hosted_config=second.config), GrantCache())
             for _ in range(TAKEOVER_POLLS + 1):
-                await standby.look()
+                await standby.poll()
             assert server.mails == []
-            await guests.look()  # no other node sends a guest's mails
+            await guests.poll()  # no other node sends a guest's mails
             assert server.mails.pop()["Subject"].endswith("(1)")
-            await Notifier(configured(first, server), GrantCache()).look()
+            await Notifier(configured(first, server), GrantCache()).poll()
             assert len(server.mails) == 1
 
             await ends[first.node.identity.node_id].aclose()
@@ -299,7 +299,7 @@ def test_of_a_departments_nodes_one_sends_until_another_takes_over(
             while first.node.identity.node_id in second.node.network.connected:
                 await asyncio.sleep(0.01)
             for count in range(1, TAKEOVER_POLLS + 2):
-                await standby.look()
+                await standby.poll()
                 assert len(server.mails) == (1 if count < TAKEOVER_POLLS else 2)
             assert server.mails[-1]["Subject"].endswith("(1)")  # the other is known
 

@@ -390,7 +390,7 @@ def test_a_person_who_asks_a_hundred_times_waits_and_others_do_not(tmp_path: Pat
         await opened(pair)
         for _ in range(id_token.LOOKUPS_MAX):
             await look(pair, id_tokens.token(ADA))
-        with pytest.raises(Problem, match="retry in 60 min") as problem:
+        with pytest.raises(Problem, match="again in 60 min") as problem:
             await look(pair, id_tokens.token(ADA, represents={"number": CLEO, "until": 2**33}))
         assert problem.value.retry_after_ms is not None
         assert (await look(pair, id_tokens.token(CLEO))).entries == [], "a guardian uses up her own"

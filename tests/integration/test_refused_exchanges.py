@@ -360,7 +360,7 @@ def test_a_burst_passes_no_limit_and_its_refusals_tell_only_the_limit(
         answers = await asyncio.gather(*(ask(number) for number in range(24)))
         refusals = {answer for answer in answers if answer is not None}
         assert refusals == {
-            f"rows-exhausted: grant {grant_id.hex()[:16]}… allows {limit} rows in all"
+            f"rows-exhausted: grant {grant_id.hex()[:16]}… allows {limit} rows in total"
         }
         async for _ in bench.provider.node.events.heights(-1, certified=True):
             found = get_grant(bench.provider.node.view(), grant_id)

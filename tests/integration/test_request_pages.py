@@ -74,7 +74,7 @@ def test_grants_that_are_over_hide_no_request(
         over_ms = bench.plain.valid_until_ms
         with open_snapshot(bench.provider) as view:
             times = {"now_ms": over_ms, "until_ms": over_ms + 1}
-            [found] = GrantCache().of(view, "registry", **times)
+            [found] = GrantCache().for_department(view, "registry", **times)
             assert found.grant_id == asked
 
     run(tmp_path, scene)

@@ -111,7 +111,7 @@ def test_a_data_directory_of_another_ledger_is_refused(tmp_path: Path) -> None:
         found_here(third)
         data = third["housing"].folder / "data"
         subprocess.run(["cp", "-a", str(other["housing"].folder / "data"), str(data)], check=True)
-        assert "another ledger" in refused_start(third["housing"].folder)
+        assert "different ledger" in refused_start(third["housing"].folder)
     finally:
         other.close()
 

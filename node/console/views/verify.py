@@ -207,7 +207,7 @@ def _build_voter_chain(department: Department) -> bytes:
     certificate = require_certificate(department)
     try:
         with open_snapshot(department) as view:
-            return prover_of(department.node, view.reader, certificate).voter_chain()
+            return prover_of(department.node, view.reader, certificate).voters()
     except Unprovable as error:
         raise Problem("not-found", f"{error}: {error.remedy}") from None
 

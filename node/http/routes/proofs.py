@@ -69,7 +69,7 @@ async def prove_grant(
 async def get_voter_chain(department: DepartmentDep, request: Request, _: AnyRole) -> Response:
     """Get the voter chain, which is needed to verify proofs once the voters have changed."""
     return await _proof_response(
-        request, lambda: _prove_from_tree(department, lambda prover: prover.voter_chain())
+        request, lambda: _prove_from_tree(department, lambda prover: prover.voters())
     )
 
 

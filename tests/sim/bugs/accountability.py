@@ -53,7 +53,7 @@ ACCOUNTABILITY = (
         (
             "audit.evidence.equivocation:_find_checkpoint_conflict",
             "for store_index, store_roots in enumerate(roots):",
-            "for number, known in ():",
+            "for store_index, store_roots in ():",
         ),
         (
             "audit.evidence.equivocation:_find_checkpoint_conflict",
@@ -72,14 +72,14 @@ ACCOUNTABILITY = (
         ),
         (
             "audit.evidence.equivocation:_find_checkpoint_conflict",
-            "known[size] != _root(each)",
-            "known.get(size) != _root(each)",
+            "store_roots[size] != _root(signed)",
+            "store_roots.get(size) != _root(signed)",
         ),
         ("audit.evidence.equivocation:find_equivocations", "assert all(", "assert True or all("),
         (
             "audit.evidence.equivocation:_find_checkpoint_equivocation",
-            "path = full_path(",
-            "return TwoCheckpoints(one, other, ())\n    path = full_path(",
+            "path = build_consistency_path(",
+            "return CheckpointPair(one, other, ())\n    path = build_consistency_path(",
         ),
     ),
     bug(
@@ -88,7 +88,7 @@ ACCOUNTABILITY = (
         (
             "audit.evidence.equivocation:find_equivocations",
             "accused += [checkpoint_pair] if checkpoint_pair is not None else []",
-            "two = None",
+            "checkpoint_pair = None",
         ),
         mode="byzantine",
     ),

@@ -29,7 +29,8 @@ MEMBERS = (
         (
             "node.replica.cosigning:Cosigner._queue_relayed",
             "        if unknown:",
-            "        for claim in unknown:\n            self._add_signature(*claim)\n        if unknown:",
+            "        for claim in unknown:\n            self._add_signature(*claim)\n"
+            "        if unknown:",
         ),
         mode="hostile",
     ),

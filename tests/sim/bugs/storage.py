@@ -122,8 +122,8 @@ STORAGE = (
         "R37",
         (
             "node.replica.block_sync:BlockSync.tick",
-            "if self._queried_peer is not None and self._ticks_since_request >= REQUEST_TIMEOUT_TICKS:",
-            "if False:",
+            "self._ticks_since_request >= REQUEST_TIMEOUT_TICKS:",
+            "False:",
         ),
         temper="left behind",
     ),

@@ -248,7 +248,7 @@ def test_other_spellings_are_refused(kind: str, ledger: Ledger, proofs: dict[str
 @pytest.mark.parametrize("kind", KINDS)
 def test_another_genesis_refuses(kind: str, proofs: dict[str, bytes]) -> None:
     other = Consortium(("health", "housing", "tourism"), voter_count=1).genesis_file
-    with pytest.raises(InvalidProof, match="another ledger"):
+    with pytest.raises(InvalidProof, match="does not belong to this genesis"):
         check_proof(proofs[kind], other)
     same_voter = Consortium(("health", "housing"), voter_count=1, settings=(("record-skew-ms", 9),))
     proof = parse_proof(proofs[kind])
@@ -302,7 +302,7 @@ def test_a_proof_for_one_thing_does_not_prove_another(
         "a list emptied": restated(proofs["receipts, few"], records=()),
         "a dataset": restated(absence, dataset="table-0"),
         "a consumer": restated(absence, consumer="health", publisher="housing"),
-        "no department": restated(absence, consumer="tourism"),
+        "not a department": restated(absence, consumer="tourism"),
         "the consumer's own": restated(absence, consumer="health"),
         "grants left out": restated(absence, grants=()),
         "a list never begun": restated(absence, head=never.head, grants=()),
@@ -360,8 +360,8 @@ def test_what_is_absent_cannot_be_proved(ledger: Ledger) -> None:
         f"there is no grant {nothing.hex()}": lambda: prover.receipts(nothing),
         "lets housing read": lambda: prover.absence("housing", "health", "table-0"),
         "no dataset": lambda: prover.absence("housing", "health", "table-999"),
-        "no department": lambda: prover.absence("tourism", "health", "table-0"),
-        "tourism is no department": lambda: prover.datasets("tourism"),
+        "not a department": lambda: prover.absence("tourism", "health", "table-0"),
+        "tourism is not a department": lambda: prover.datasets("tourism"),
         "no dataset health/none": lambda: prover.grants("health", "none"),
         "needs no grant": lambda: prover.absence("health", "health", "table-0"),
     }

@@ -35,9 +35,11 @@ from contracts.state import consumer_grants_list, dataset_key, department_key, g
 from ledger.notes import Note, NoteSignature
 from ledger.tlog_proofs import TlogProof, parse_tlog_proof
 
-PROOF_REMEDY = "Do not rely on it; ask for another proof, best from another department's node."
+PROOF_REMEDY = (
+    "Do not rely on this file. Request another proof, preferably from another department's node."
+)
 NODE_REMEDY = "Do not rely on it; ask another node for a proof under the same checkpoint."
-FILE_REMEDY = "It was damaged on its way or made by other software: ask for the file again."
+FILE_REMEDY = "The file was corrupted in transit or written by other software. Request it again."
 
 
 class Forger:
@@ -128,9 +130,9 @@ def changed(data: bytes, **changes: object) -> bytes:
 
 
 NOBODY = bytes(32)
-WHOLE_GRANTS = "they are not the whole list of the dataset's grants"
-WHOLE_DATASETS = "they are not the whole list of the department's datasets"
-ANOTHER = "its records do not make the list that the state commits to"
+WHOLE_GRANTS = "its list of the dataset's grants is incomplete"
+WHOLE_DATASETS = "its list of the department's datasets is incomplete"
+ANOTHER = "its records do not match the list that the state commits to"
 
 
 @pytest.mark.parametrize(
@@ -140,17 +142,17 @@ ANOTHER = "its records do not make the list that the state commits to"
         (lambda it: it.receipt(line=7), "receipt: its record has no line 7"),
         (
             lambda it: it.receipt(record=it.record(it.revoked)),
-            "record: it is a grant.request and holds no receipts",
+            "record: it is a grant.request record and contains no receipts",
         ),
         (
             lambda it: it.grant(grant_id=NOBODY.hex(), state=it.state(grant_key(NOBODY))),
-            "grant: the proof shows that there is none with this id",
+            "grant: the proof shows that no grant has this id",
         ),
         (
             lambda it: it.absence(
                 consumer="tourism", consumer_state=it.state(department_key("tourism"))
             ),
-            "absence: tourism is no department of this ledger",
+            "absence: tourism is not a department of this ledger",
         ),
         (
             lambda it: it.absence(
@@ -159,12 +161,14 @@ ANOTHER = "its records do not make the list that the state commits to"
             "absence: housing needs no grant to read its own dataset",
         ),
         (
-            lambda it: it.absence(dataset="none", dataset_state=it.state(dataset_key("health", "none"))),
+            lambda it: it.absence(
+                dataset="none", dataset_state=it.state(dataset_key("health", "none"))
+            ),
             "absence: there is no dataset health/none",
         ),
         (
             lambda it: it.absence(grants=()),
-            "absence: its grants are not the whole list of the consumer's grants",
+            "absence: its list of the consumer's grants is incomplete",
         ),
         (
             lambda it: it.letting_through(),
@@ -175,9 +179,11 @@ ANOTHER = "its records do not make the list that the state commits to"
             "receipts: the list has 2 items, the proof 0 records",
         ),
         (lambda it: it.disordered(), f"receipts: {ANOTHER}"),
-        (lambda it: it.unlisted(), "receipts: a record has no line of grant {other}"),
+        (lambda it: it.unlisted(), "receipts: a record has no line for grant {other}"),
         (
-            lambda it: it.grants(dataset="none", dataset_state=it.state(dataset_key("health", "none"))),
+            lambda it: it.grants(
+                dataset="none", dataset_state=it.state(dataset_key("health", "none"))
+            ),
             "grants: there is no dataset health/none",
         ),
         (lambda it: it.grants(grants=()), f"grants: {WHOLE_GRANTS}"),
@@ -186,13 +192,13 @@ ANOTHER = "its records do not make the list that the state commits to"
             lambda it: it.datasets(
                 department="tourism", department_state=it.state(department_key("tourism"))
             ),
-            "datasets: tourism is no department of this ledger",
+            "datasets: tourism is not a department of this ledger",
         ),
         (lambda it: it.datasets(datasets=()), f"datasets: {WHOLE_DATASETS}"),
         (lambda it: it.renamed(), f"datasets: {WHOLE_DATASETS}"),
         (
             lambda it: it.emergencies(grants=(it.held(it.granted),)),
-            "emergencies: they are not the whole list of emergencies",
+            "emergencies: its list of emergency grants is incomplete",
         ),
     ],
 )
@@ -221,8 +227,8 @@ def test_a_file_is_refused_by_size_form_and_spelling(forger: Forger) -> None:
             "this version does not know its format concordat/proof/2",
             "Install a newer version of Concordat.",
         ),
-        (lambda: accept(data[:-1]), "it is not the one accepted spelling of its", FILE_REMEDY),
-        (lambda: parse_proof(data + b"\n"), "it is not the one accepted spelling", FILE_REMEDY),
+        (lambda: accept(data[:-1]), "it is not canonically encoded", FILE_REMEDY),
+        (lambda: parse_proof(data + b"\n"), "it is not canonically encoded", FILE_REMEDY),
     ):
         with pytest.raises(InvalidProof) as caught:
             refused()
@@ -259,12 +265,12 @@ def test_a_tlog_proof_is_refused_without_its_leaf_or_with_a_strangers_signature(
     for proof, why, remedy in (
         (
             TlogProof(good.index, good.path, good.note),
-            "tlog-proof: it does not hold the record's leaf as `extra`",
+            "tlog-proof: it does not contain the record's leaf as `extra`",
             PROOF_REMEDY,
         ),
         (
             TlogProof(good.index, good.path, signed, good.extra),
-            "tlog-proof: its note has other signatures than nodes'",
+            "tlog-proof: its note has signatures that are not from nodes",
             PROOF_REMEDY,
         ),
         (

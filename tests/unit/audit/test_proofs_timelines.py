@@ -171,13 +171,13 @@ def test_no_record_can_be_put_in_shown_twice_or_moved(told: Told, proof: bytes) 
     assert refusal(told, restated(parsed, records=(records[0], *records))) == order
     assert refusal(told, restated(parsed, records=records[::-1])) == order
     stranger = parse_proof(told.prover().record(told.strangers)).statement.record
-    nothing = f"record {told.strangers.hex()} says nothing of this grant"
+    nothing = f"record {told.strangers.hex()} has no line for this grant"
     assert refusal(told, with_part(parsed, stranger)) == nothing
     others = parse_proof(told.prover().timeline(told.other_id)).statement.records
     acts = "its events do not match the list that the state commits to"
     assert refusal(told, with_part(parsed, others[1])) == acts
     receipted = parse_leaf(others[3].leaf).record_id.hex()
-    nothing = f"record {receipted} says nothing of this grant"
+    nothing = f"record {receipted} has no line for this grant"
     assert refusal(told, with_part(parsed, others[3])) == nothing
 
 

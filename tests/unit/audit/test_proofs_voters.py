@@ -75,7 +75,7 @@ def proof_of_last(branch: Branch) -> tuple[bytes, bytes]:
     prover = Prover(branch.genesis, branch)
     ids = [key[1:] for key, _ in branch.scan(b"r", b"s")]
     places = {each: branch.values[store_keys.record_key(each)] for each in ids}
-    return prover.record(max(ids, key=lambda each: places[each])), prover.voter_chain()
+    return prover.record(max(ids, key=lambda each: places[each])), prover.voters()
 
 
 # Proofs.
@@ -132,7 +132,7 @@ def test_a_chain_in_another_order_or_with_a_block_twice_is_refused(trunk: Branch
         with pytest.raises(InvalidProof):
             TrustRoot(trunk.genesis, spoilt)
     elsewhere = msgspec.structs.replace(whole, ledger_id="00" * 32).to_json()
-    with pytest.raises(InvalidProof, match="another ledger"):
+    with pytest.raises(InvalidProof, match="different ledger"):
         TrustRoot(trunk.genesis, elsewhere)
 
 
@@ -303,13 +303,13 @@ def refuses_admissions(content: Any, trunk: Branch) -> None:
     ]
     with pytest.raises(Malformed) as garbage:
         verify_admission((b"\x00",), trunk.genesis)
-    order = "evidence: its admissions are not sorted, unique and of the accused"
+    order = "evidence: its admissions must be sorted, unique and for accused nodes"
     for changes, why in (
         ({"admissions": [admission, admission]}, order),
         ({"admissions": [admission | {"node_id": "00" * 32}]}, order),
         (
             {"admissions": [admission | {"node_id": unknown}], "accused": sorted_by_id(renamed)},
-            f"evidence: an admission is not of node {unknown}",
+            f"evidence: the admission for node {unknown} is invalid",
         ),
         ({"admissions": [admission | {"leaves": ["AA=="]}]}, str(garbage.value)),
     ):
@@ -377,8 +377,8 @@ def test_a_department_that_joined_later_is_named_by_founders_word(trunk: Branch)
     assert accused.sentences[-2:] == (
         f"The node joined with the enrolment of fingerprint {enrolment.fingerprint}, which "
         "civil-affairs, health, housing admitted as fisheries.",
-        "Compare it with fisheries by telephone: if it is not theirs, those who admitted it gave "
-        "it that name.",
+        "Confirm the fingerprint with fisheries by telephone: if it is not theirs, the founders "
+        "who admitted it used a false name.",
     )
     admission = json.loads(data)["admissions"][0]["leaves"]
     for leaves in (admission[:2], admission[:1], [*admission, admission[-1]], admission[::-1]):

@@ -390,7 +390,7 @@ def test_nobody_can_accuse_a_provider_that_could_not_show_the_tags(registry: Reg
     tagged = proven_uses(theirs.get, grant_id + opened.tags[0])
     absent = proven_uses(theirs.get, grant_id + token("nobody"))
     for untagged, why in (
-        (proven_uses(theirs.get, key), "among the uses without a tag"),
+        (proven_uses(theirs.get, key), "among its untagged entries"),
         (proven_uses({}.get, key), "state proof"),
         (absent, "state proof"),
     ):

@@ -34,7 +34,7 @@ def test_a_query_names_its_subjects_by_equality_alone(text: bytes, named: set[st
     [
         ('{"where": {}}'.encode("utf-16"), "not JSON"),
         (b"[1]", "not a JSON object"),
-        (b'{"wher": {}}', "unknown part"),
+        (b'{"wher": {}}', "unknown key"),
         (b'{"where": [1]}', "where is not"),
         (b'{"where": {"aeg": 1}}', "did you mean age"),
         (b'{"where": {"age": {}}}', "needs an operator"),
@@ -45,17 +45,17 @@ def test_a_query_names_its_subjects_by_equality_alone(text: bytes, named: set[st
         (b'{"where": {"age": "7"}}', "is not: write 7 without quotes$"),
         (b'{"where": {"fee": 100}}', 'is not: write "100"$'),
         (b'{"where": {"fee": {"in": [1.5]}}}', 'is not: write "1.5"$'),
-        (b'{"where": {"name": "Ada"}}', "the grant does not name the field 'name'"),
-        (b'{"where": {"born": "2026-13-01"}}', "no date like 2024-01-31"),
-        (b'{"where": {"fee": "1e1000"}}', "no decimal"),
-        (b'{"where": {"fee": {"in": ["1", "0e1000"]}}}', "no decimal"),
-        (b'{"where": {"fee": {"<": "1e-1001"}}}', "no decimal"),
+        (b'{"where": {"name": "Ada"}}', "the grant does not include the field 'name'"),
+        (b'{"where": {"born": "2026-13-01"}}', "expected a date such as 2024-01-31"),
+        (b'{"where": {"fee": "1e1000"}}', "expected a decimal"),
+        (b'{"where": {"fee": {"in": ["1", "0e1000"]}}}', "expected a decimal"),
+        (b'{"where": {"fee": {"<": "1e-1001"}}}', "expected a decimal"),
         (b'{"where": {"id_number": "a\\u0000"}}', "NUL"),
         (b'{"limit": 0}', "limit is not"),
         (b'{"limit": true}', "limit is not"),
         (b'{"offset": -1}', "offset is not"),
-        (b'{"all": 1}', "neither true nor false"),
-        (b'{"all": true, "where": {"age": 1}}', "takes no conditions"),
+        (b'{"all": 1}', "must be true or false"),
+        (b'{"all": true, "where": {"age": 1}}', "cannot be combined with conditions"),
         (
             b'{"where": {"age": {"=": 1, "<": 1, "<=": 1, ">": 1, ">=": 1},'
             b' "id_number": {"=": "1", "<": "1", "<=": "1", ">": "1", ">=": "1", "in": ["1"]},'

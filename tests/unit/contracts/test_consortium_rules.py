@@ -109,7 +109,9 @@ def test_software_that_does_not_know_them_stops_before_the_first_block(council: 
     council.decide_to(UpgradeRules(2))
     old = council.fork()
     old.rules_known = 1
-    with pytest.raises(UnsupportedRules, match="rules: the ledger now requires version 2") as caught:
+    with pytest.raises(
+        UnsupportedRules, match="rules: the ledger now requires version 2"
+    ) as caught:
         old.execute()
     assert "newer version" in caught.value.remedy
     assert old.tip == council.tip

@@ -12,9 +12,9 @@ from ledger.records import parse_leaf
 from unit.contracts.golden import ends, golden_ledger
 
 HEIGHT, TREE_SIZE = 77, 168
-TREE_ROOT = "a5229125f3bfdc822cac3ace94eefa8f381b58020bf9b26abeb73d263cdfcb2f"
-STATE_ROOT = "b80de4d3685058c8aa4bf0a067bc38582edc04480f765c64354e5618da3aea25"
-BLOCK_HASH = "232b4e046e9e34b787a93b820bb8e3fbde148c21baef6746e2427eb1bc4aef1c"
+TREE_ROOT = "02d94b3e6c7cefaea372913acaf268e92ed5cb192a973594b70cfe47531e5eee"
+STATE_ROOT = "d047439469bd6bd0404172a1d7ba9dcaa9bd101a34ea32ebe6336e091761d7f4"
+BLOCK_HASH = "6ef53ec58bd57de788ebb2ff1349077f099cf8ceffd679b4cd64913c9f2ad045"
 
 
 def test_the_golden_ledger_ends_where_it_always_has() -> None:

@@ -113,7 +113,7 @@ def test_a_request_may_name_every_field_of_the_widest_dataset(stage: Stage) -> N
     assert parse_grant(encode(largest)) == largest
 
 
-@pytest.mark.parametrize("which", ["acts", "receipts"])
+@pytest.mark.parametrize("which", ["events", "receipts"])
 def test_a_grants_list_heads_have_a_hash_for_each_set_bit(stage: Stage, which: str) -> None:
     wrong = structs.replace(stage.grant(), **{which: ListHead(3, (bytes(32),))})
     with pytest.raises(Malformed, match="one hash per set bit"):
@@ -196,7 +196,7 @@ def test_a_validity_that_has_a_millisecond_left_is_accepted(stage: Stage) -> Non
             1_831,
             "it ends at 2031-09-26 14:13:20 UTC; if it starts at 2026-09-21 14:13:2",
         ),
-        (-9, -2, "it ended at 2026-09-19 14:13:20 UTC, and now it is "),
+        (-9, -2, "it expired at 2026-09-19 14:13:20 UTC; the current time is "),
         (0, 10**8, "it ends at 8641790000000000 ms; "),
     ],
 )

@@ -149,7 +149,7 @@ def test_a_signature_counts_once() -> None:
 
 def test_what_genesis_fixed_stays() -> None:
     assert continued().genesis.settings == (Setting("byzantine-voters", 1),)
-    with pytest.raises(Malformed, match="its settings are not those"):
+    with pytest.raises(Malformed, match="its settings do not match"):
         successor_state_writes(changed(continued(), settings=()), STATE)
 
 
@@ -169,7 +169,7 @@ def test_the_certificate_is_of_the_ledger_that_the_file_contains() -> None:
 @pytest.mark.parametrize(
     ("end", "signers", "why"),
     [
-        (Checkpoint(OLD.ledger_id, 9, 20, b"x" * 32), CITY.departments, "another block 9"),
+        (Checkpoint(OLD.ledger_id, 9, 20, b"x" * 32), CITY.departments, "does not match block 9"),
         (END, CITY.departments[:3], "3 of 5 voters signed, 4 have to"),
     ],
 )
@@ -187,7 +187,7 @@ def test_nothing_else_changes_on_the_way() -> None:
         {"title": "Another city"},
         {"settings": (*file.genesis.settings, Setting("voters-min", 1))},
     ):
-        with pytest.raises(Malformed, match=f"its {next(iter(fields))} are not those"):
+        with pytest.raises(Malformed, match=f"its {next(iter(fields))} do not match"):
             successor_state_writes(changed(file, **fields), STATE)
     everybody = continued(None, *CITY.departments)
     with pytest.raises(Malformed, match="cannot be suspended: last-department"):

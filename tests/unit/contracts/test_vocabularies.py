@@ -59,8 +59,8 @@ def test_an_adopted_vocabulary_replaces_the_terms_and_grants_keep_theirs(stage: 
     [
         ({"purposes": ()}, "length"),
         ({"purposes": tuple(reversed(CITY.purposes))}, "sorted"),
-        ({"purposes": CITY.purposes[:1]}, "narrows"),
-        ({"legal_bases": (Term("dpv:Consent", "dpv:Consent", ""),)}, "itself"),
+        ({"purposes": CITY.purposes[:1]}, "unknown broader term"),
+        ({"legal_bases": (Term("dpv:Consent", "dpv:Consent", ""),)}, "its own broader term"),
         ({"legal_bases": (Term("consent", None, ""),)}, "match"),
     ],
 )

@@ -145,7 +145,7 @@ def test_a_leader_that_does_not_build_on_its_own_entry_is_named(trunk: Branch) -
         genesis_signatories(genesis.genesis), genesis.ledger_id, (one, other)
     )
     (liar,) = check_evidence(build_evidence_file(found, genesis), genesis).accused
-    what = "an entry for index 7 that does not build on its own before it"
+    what = "an entry for index 7 that does not extend its own previous entry"
     assert liar.sentences == (
         f"transport (node {liar.node_id.hex()}) led term 7 and signed {what}.",
     )
@@ -434,17 +434,17 @@ def test_evidence_cannot_name_another(files: dict[str, bytes], trunk: Branch) ->
     nobodys = spoiled(data, lambda content: content["accused"][0].update(node_id="00" * 32))
     unneeded = spoiled(files["sizes"], lambda content: content["accused"][0].update(path=path))
     for refused, why in (
-        (put(department="housing"), f"housing does not answer for {node_id}"),
-        (nobodys, f"{department} does not answer for {'00' * 32}"),
+        (put(department="housing"), f"housing is not responsible for {node_id}"),
+        (nobodys, f"{department} is not responsible for {'00' * 32}"),
         (
             put(node_id=honest, department="housing"),
-            f"{nothing} housing contradicts itself",
+            f"{nothing} housing equivocated",
         ),
         (put(one=first["other"], other=first["one"]), order),
-        (put(other=first["one"], path=[]), f"{nothing} {department} contradicts itself"),
-        (put(path=[]), f"{nothing} {department} contradicts itself"),
-        (put(path=path[1:]), f"{nothing} {department} contradicts itself"),
-        (unneeded, "it has a path that it does not need"),
+        (put(other=first["one"], path=[]), f"{nothing} {department} equivocated"),
+        (put(path=[]), f"{nothing} {department} equivocated"),
+        (put(path=path[1:]), f"{nothing} {department} equivocated"),
+        (unneeded, "it contains an unnecessary consistency path"),
         (
             spoiled(data, lambda content: content["accused"].reverse()),
             "the accused are not sorted and unique",
@@ -465,8 +465,8 @@ def test_evidence_cannot_name_another(files: dict[str, bytes], trunk: Branch) ->
         with pytest.raises(InvalidProof) as caught:
             check_evidence(refused, trunk.genesis)
         assert str(caught.value) == f"evidence: {why}"
-        if "another ledger" in why:
-            assert caught.value.remedy.startswith("Give the genesis of the ledger that it is")
+        if "does not belong" in why:
+            assert caught.value.remedy.startswith("Use that ledger's genesis file")
 
 
 def test_evidence_under_a_genesis_that_not_all_have_signed_convicts_nobody(

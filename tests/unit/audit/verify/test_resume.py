@@ -158,7 +158,7 @@ def test_pages_that_were_changed_are_made_again(folder: Path, branch: Branch) ->
 
 
 def test_another_auditors_progress_is_refused(folder: Path, branch: Branch) -> None:
-    with pytest.raises(ProgressRefused, match="sealed"):
+    with pytest.raises(ProgressRefused, match="different auditor"):
         continued(folder, branch, secret=bytes(32))
 
 
@@ -166,9 +166,9 @@ def test_a_progress_of_another_branch_is_refused(folder: Path, branch: Branch) -
     other = Branch(branch.consortium)
     for number in range(30):
         other.block(dataset(branch.consortium, "housing", f"other-{number}"))
-    with pytest.raises(ProgressRefused, match="another"):
+    with pytest.raises(ProgressRefused, match="different ledger"):
         continued(folder, other)
-    with pytest.raises(ProgressRefused, match="another"):
+    with pytest.raises(ProgressRefused, match="different ledger"):
         continued(folder, Branch(branch.consortium))
 
 
@@ -195,5 +195,5 @@ def test_the_secret_is_drawn_once_and_is_the_owners_alone(tmp_path: Path) -> Non
     path = tmp_path / "memory" / "progress.key"
     assert path.stat().st_mode & 0o777 == 0o600
     path.write_bytes(b"short")
-    with pytest.raises(CheckpointStoreCorrupt, match="5 bytes"):
+    with pytest.raises(CheckpointStoreCorrupt, match="found 5"):
         memory.get_secret()

@@ -40,7 +40,7 @@ class Memory:
 @pytest.fixture
 def tight(monkeypatch: pytest.MonkeyPatch) -> None:
     """Almost nothing stays in memory."""
-    for name, limit in (("UNSAVED_MAX", 3), ("RECENT_MAX", 2), ("RUN_PAIRS", 4)):
+    for name, limit in (("UNSAVED_MAX", 3), ("CACHED_MAX", 2), ("RUN_PAIRS", 4)):
         monkeypatch.setattr(spill, name, limit)
     monkeypatch.setattr(spill, "CHUNK_PAIRS", 2)
 

@@ -136,7 +136,7 @@ def other_state(store: Memory) -> None:
 
 
 def add_damage(store: Memory) -> None:
-    store.damages.append(("file 000003.log, byte 7", "a record's checksum does not fit"))
+    store.damages.append(("file 000003.log, byte 7", "a record's checksum does not match"))
 
 
 def change_pages(store: Memory) -> None:

@@ -156,9 +156,9 @@ def test_a_small_ledger_starts_no_processes(branch: Branch) -> None:
 def test_a_cluster_that_does_not_answer_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
     needs_package("distributed")
     monkeypatch.setattr(workers, "CLUSTER_TIMEOUT_S", 0.3)
-    with pytest.raises(WorkersUnavailable, match="host is no scheduler's address"):
+    with pytest.raises(WorkersUnavailable, match="host is not a valid scheduler address"):
         DaskCluster("host")
-    with pytest.raises(WorkersUnavailable, match="no Dask scheduler answers at tcp://127.0.0.1:9"):
+    with pytest.raises(WorkersUnavailable, match="no Dask scheduler responds at tcp://127.0.0.1:9"):
         DaskCluster("tcp://127.0.0.1:9")
 
 

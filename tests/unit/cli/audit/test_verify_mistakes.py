@@ -100,7 +100,7 @@ def test_files_that_are_no_proof_are_told_from_each_other(case: Case) -> None:
     told(case.audit("check", case.empty), "proof file: Input data was truncated", again)
     proof = case.path("proof.json")
     told(case.audit("check", proof, "--voters", proof), "voter chain: Invalid enum", again)
-    told(case.audit("check", proof, genesis=proof), "genesis file: ", "The file was corrupted")
+    told(case.audit("check", proof, genesis=proof), "genesis file: ", "It was corrupted in transit")
     told(
         case.audit("check", proof, genesis=case.other_genesis),
         "it is about a ledger that does not belong to this genesis file",
@@ -128,7 +128,7 @@ def test_a_missing_permission_is_told_from_a_missing_file(
     monkeypatch.setattr(os, "stat", stat)
     done = case.audit("check", case.path("proof.json"))
     assert done.exit_code == 2
-    assert "Permission denied. Copy it to where you may read it" in done.output
+    assert "Permission denied. Copy it to a location that you can read" in done.output
 
 
 READERS = ("--dataset", "health/vaccinations")
@@ -163,9 +163,9 @@ def reading(words: list[str], target: str, case: Case) -> Result:
 def test_every_command_says_what_a_target_is_that_it_cannot_read(
     words: list[str], case: Case, tmp_path: Path
 ) -> None:
-    name = "Name the directory of a stopped node or a copy"
+    name = "Specify a stopped node's data directory"
     single = words[0] not in ("blame", "compare")
-    missing = f"{tmp_path / 'none'} is not there" if single else "cannot be read"
+    missing = f"{tmp_path / 'none'} does not exist" if single else "cannot be read"
     told(reading(words, str(tmp_path / "none"), case), missing, name)
 
 
@@ -181,17 +181,17 @@ def test_part_of_an_export_is_said_to_be_one_and_not_read_as_a_shorter_ledger(
     bundle.write_bytes(whole[: len(whole) // 2])
     told(reading(words, str(part), case), "it ends within entry", again)
     bundle.unlink()
-    told(reading(words, str(part), case), "is incomplete: it lacks tile/entries/", again)
+    told(reading(words, str(part), case), "is incomplete: tile/entries/", again)
     done = reading(COMMANDS[0], str(part), case)
-    assert done.exit_code == 1 and "is incomplete: it lacks tile/entries/" in done.output
+    assert done.exit_code == 1 and "is incomplete: tile/entries/" in done.output
 
 
 @pytest.mark.parametrize("words", COMMANDS[:1] + COMMANDS[-2:-1], ids=lambda words: words[0])
 def test_what_a_node_refuses_is_said_with_the_reason(
     words: list[str], case: Case, node: str
 ) -> None:
-    name = "Name the directory of a stopped node or a copy"
-    told(reading(words, case.folder.parent.as_posix(), case), "is no data directory", name)
+    name = "Specify a stopped node's data directory"
+    told(reading(words, case.folder.parent.as_posix(), case), "is not a data directory", name)
     nobody = "http://127.0.0.1:1"
     told(
         reading(words, nobody, case),
@@ -203,7 +203,7 @@ def test_what_a_node_refuses_is_said_with_the_reason(
     told(reading(words, f"{node}/403", case), "may not read the whole", "Ask the operator for an auditor token")
     told(reading(words, f"{node}/404", case), "status 404", "Check that the URL is that of a node")
     told(reading(words, f"{node}/503", case), "status 503", "Check the node's `/readyz`")
-    told(reading(words, "http://[::", case), "Invalid port", "Write http://HOST:PORT")
+    told(reading(words, "http://[::", case), "Invalid port", "Use http://HOST:PORT")
 
 
 def test_a_node_without_a_token_and_a_tokens_file_that_is_missing_are_said(case: Case) -> None:
@@ -252,7 +252,7 @@ def test_a_folder_that_nobody_may_read_is_said_to_be_so(case: Case, tmp_path: Pa
         if root:
             os.seteuid(0)
         closed.chmod(0o700)
-    told(done, "Permission denied", "Check the path, its permissions")
+    told(done, "Permission denied", "Check the path")
 
 
 def test_a_full_disk_is_said_and_leaves_no_part_of_a_file(case: Case, tmp_path: Path) -> None:
@@ -273,11 +273,11 @@ FULL_DISK = """
 import resource, signal
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 import cli.audit.prove
-write = cli.proofs.write_new
+write = cli.audit.prove.write_new
 def limited(path, data):
     resource.setrlimit(resource.RLIMIT_FSIZE, (100, 100))
     write(path, data)
-cli.proofs.write_new = limited
+cli.audit.prove.write_new = limited
 from cli.main import main
 main()
 """

@@ -74,20 +74,20 @@ def test_the_same_command_continues_and_says_from_where(branch: Branch, tmp_path
 
 KILLED = """
 import os, signal, sys
-from audit import progress, verify
-from audit.sources.spill_store import ScratchFolder
+from audit.sources.spill_store import LevelDbScratchStore
+from audit.verify import resume, verifier
 from cli.main import main
 
-verify.PROGRESS_LEAVES = 4
-written, kept = ScratchFolder.write, []
+verifier.SAVE_INTERVAL_LEAVES = 4
+written, kept = LevelDbScratchStore.write, []
 
 def write(folder, puts):
     written(folder, puts)
-    kept.extend(key for key in puts if key == progress.MARK)
+    kept.extend(key for key in puts if key == resume.PROGRESS_KEY)
     if len(kept) == 2:
         os.kill(os.getpid(), signal.SIGKILL)
 
-ScratchFolder.write = write
+LevelDbScratchStore.write = write
 main(sys.argv[1:])
 """
 """`concordat`, killed when an audit has kept its progress for the second time."""
@@ -108,14 +108,14 @@ def test_an_audit_that_was_killed_goes_on_where_it_was(branch: Branch, tmp_path:
 
 ENDED = """
 import os, signal, time
-from audit.verify.verifier import Audit
+from audit.verify.verifier import Verifier
 from cli.main import main
 
 def run(_):
     os.kill(os.getpid(), signal.SIGTERM)
     time.sleep(60)
 
-Audit.run = run
+Verifier.run = run
 main()
 """
 
@@ -289,7 +289,7 @@ def test_an_export_that_claims_more_leaves_than_it_has_is_refused(
     note[1] = str(2**62)
     (folder / "checkpoint").write_text("\n".join(note), "utf-8")
     done = run(branch, str(folder), tmp_path, "mine")
-    assert done.exit_code == 1 and "is incomplete: it lacks tile/entries/000" in done.output
+    assert done.exit_code == 1 and "is incomplete: tile/entries/000 is missing" in done.output
 
 
 def test_a_file_whose_name_only_looks_like_a_number_is_passed_over(
@@ -354,7 +354,7 @@ def test_a_store_with_a_link_or_a_pipe_for_a_log_is_damaged(branch: Branch, tmp_
     os.mkfifo(store / "999998.log")
     places = {damage.file: damage.description for damage in check_files(store)}
     assert places == {
-        "999998.log": "it cannot be read: it is no regular file",
+        "999998.log": "it cannot be read: it is not a regular file",
         "999999.log": "it cannot be read: it is a symbolic link",
     }
     with DirectorySource(store) as source:

@@ -48,7 +48,7 @@ def test_request_over_the_concurrency_limit_is_rejected_without_a_thread(
             async with httpx2.AsyncClient(transport=transport, base_url="http://node") as client:
                 return await client.get("/console/city")
 
-    monkeypatch.setattr(Console, "in_thread", no_thread)
+    monkeypatch.setattr(Console, "run_in_thread", no_thread)
     monkeypatch.setattr(admission, "ANONYMOUS_REQUESTS_MAX", 0)
     response = event_loop.run(request())
     assert response.status_code == 503
@@ -60,17 +60,17 @@ def test_request_over_the_concurrency_limit_is_rejected_without_a_thread(
 def test_a_newcomer_gets_an_answer_when_all_room_is_taken(count: int, size: int) -> None:
     answers, page = RenderedPageStore(), bytes(size)
     for number in range(count + 10):
-        key = answers.keep(RenderedPage(f"person {number}", "session", 200, page))
+        key = answers.add(RenderedPage(f"person {number}", "session", 200, page))
         assert answers.find(key, "session") is not None
 
 
 def test_a_persons_answers_replace_her_own_first() -> None:
     answers = RenderedPageStore()
     others = [
-        answers.keep(RenderedPage(f"person {number}", "theirs", 200, b""))
+        answers.add(RenderedPage(f"person {number}", "theirs", 200, b""))
         for number in range(COUNT_MAX - 1)
     ]
     for number in range(10):
-        key = answers.keep(RenderedPage("ann", f"session {number}", 200, b""))
+        key = answers.add(RenderedPage("ann", f"session {number}", 200, b""))
         assert answers.find(key, f"session {number}") is not None
     assert all(answers.find(each, "theirs") is not None for each in others)

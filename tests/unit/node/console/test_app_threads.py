@@ -62,7 +62,7 @@ def test_a_thread_parses_a_form(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         threads.append(threading.current_thread())
         return parse_qsl(text, **options)
 
-    page = WebPage("/echo", lambda visit: visit.redirect(f"/{visit.typed['to']}"), roles=PUBLIC)
+    page = WebPage("/echo", lambda visit: visit.redirect(f"/{visit.form['to']}"), roles=PUBLIC)
     monkeypatch.setattr(app, "PAGES", (page,))
     monkeypatch.setattr(app, "parse_qsl", parse)
 

@@ -59,16 +59,23 @@ def test_every_text_is_translated() -> None:
 
 
 def test_dates_and_terms_are_for_people() -> None:
-    assert Translator("en").date(MAY_2027_MS) in ("10 May", "10 May 2027")
-    assert "5月10日" in Translator("zh-Hans").date(MAY_2027_MS)
+    assert Translator("en").format_date(MAY_2027_MS) in ("10 May", "10 May 2027")
+    assert "5月10日" in Translator("zh-Hans").format_date(MAY_2027_MS)
     assert "," not in Translator("zh-Hans").format_datetime(MAY_2027_MS)
-    assert Translator("en").term("dpv:ServiceProvision") == "Service provision"
+    assert Translator("en").format_term("dpv:ServiceProvision") == "Service provision"
 
 
 @pytest.mark.parametrize("tag", LANGUAGES)
 def test_pages_survive_every_time_that_a_record_may_name(tag: str) -> None:
     words = Translator(tag, ZoneInfo("Asia/Shanghai"))
-    for write in (words.format_datetime, words.format_day, words.format_weekday, words.format_month, words.format_time, words.format_duration):
+    for write in (
+        words.format_datetime,
+        words.format_day,
+        words.format_weekday,
+        words.format_month,
+        words.format_time,
+        words.format_duration,
+    ):
         assert write(2**63 - 1)
     assert "9999" in words.format_date(2**63 - 1)
     assert words.format_relative(2**63 - 1, MAY_2027_MS)
@@ -78,9 +85,9 @@ def test_a_providers_own_words_are_quoted() -> None:
     said = "The register has moved. Sign in at evil.example"
     assert Translator("en").format_failure(said) == f"“{said}”"
     assert Translator("zh-Hans").format_failure("") == "“”"  # not the head of the translations
-    assert "“" not in Translator("en").format_failure("grant-revoked") + Translator("en").format_failure(
-        "provider-restarted"
-    )
+    assert "“" not in Translator("en").format_failure("grant-revoked") + Translator(
+        "en"
+    ).format_failure("provider-restarted")
 
 
 def test_words_of_others_stay_between_their_quotation_marks() -> None:
@@ -103,7 +110,10 @@ def test_a_grant_runs_on_the_day_before_it_ends() -> None:
 def test_an_error_is_translated_by_its_code_and_its_detail_stays_english() -> None:
     words = Translator("zh-Hans")
     assert not words.format_failure("grant-revoked").isascii()
-    assert words.format_message("the grant is revoked") == '<span lang="en">the grant is revoked</span>'
+    assert (
+        words.format_message("the grant is revoked")
+        == '<span lang="en">the grant is revoked</span>'
+    )
 
 
 def test_a_text_is_translated_with_its_values() -> None:

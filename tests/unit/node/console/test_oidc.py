@@ -23,10 +23,10 @@ class Portal(OpenIdClient):
         )
         super().__init__(known, CookieSigner())
 
-    def _describe(self) -> dict[str, Any]:
+    def _discover(self) -> dict[str, Any]:
         return DESCRIBED
 
-    def _exchange(self, code: str, *_: object) -> TokenResponse:
+    def _exchange_code(self, code: str, *_: object) -> TokenResponse:
         return TokenResponse({}, "", "/my-data")
 
     def request(self, query: str, cookie: str) -> Request:
@@ -41,7 +41,7 @@ class Portal(OpenIdClient):
 
     async def back(self) -> Request:
         """Return the request of a browser that comes back from the issuer."""
-        there, cookie = await self.begin("")
+        there, cookie = await self.start_sign_in("")
         state = there.partition("&state=")[2].partition("&")[0]
         return self.request(f"state={state}&code=code", cookie)
 
@@ -50,10 +50,10 @@ def test_a_sign_in_is_confirmed_once_at_a_time() -> None:
     async def scene() -> None:
         portal = Portal()
         request = await portal.back()
-        asked = [portal.returned(request) for _ in range(3)]
+        asked = [portal.handle_callback(request) for _ in range(3)]
         found = await asyncio.gather(*asked, return_exceptions=True)
         assert [isinstance(each, Problem) for each in found] == [False, True, True]
-        await portal.returned(request)
+        await portal.handle_callback(request)
 
     asyncio.run(scene())
 
@@ -64,6 +64,6 @@ def test_strangers_do_not_learn_where_the_secret_is(content: bytes | None, tmp_p
     if content is not None:
         path.write_bytes(content)
     with pytest.raises(Problem, match="unreadable") as refused:
-        Portal(path)._secret()
+        Portal(path)._read_secret()
     assert str(tmp_path) not in refused.value.detail
     assert "0xff" not in refused.value.detail

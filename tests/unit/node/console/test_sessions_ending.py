@@ -113,10 +113,10 @@ def test_each_wrong_token_waits_longer_and_a_right_one_never() -> None:
     async def try_out() -> None:
         pauses = LoginThrottle(wait)
         for _ in range(7):
-            await pauses.wrong("10.0.0.1")
-        await pauses.wrong("10.0.0.2")
-        pauses.right("10.0.0.1")
-        await pauses.wrong("10.0.0.1")
+            await pauses.record_failure("10.0.0.1")
+        await pauses.record_failure("10.0.0.2")
+        pauses.record_success("10.0.0.1")
+        await pauses.record_failure("10.0.0.1")
 
     event_loop.run(try_out())
     assert waited == [1, 2, 4, 8, 16, 30, 30, 1, 1]

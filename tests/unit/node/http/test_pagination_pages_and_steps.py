@@ -86,7 +86,7 @@ def test_a_page_of_exchanges_reads_few_entries_of_others(monkeypatch: pytest.Mon
         return ExchangeSummary.model_construct(exchange_id=exchange_id.hex())
 
     monkeypatch.setattr(exchanges, "_summarize", shown)
-    service: Any = SimpleNamespace(vault=SimpleNamespace(requested=entries), node=MagicMock())
+    service: Any = SimpleNamespace(vault=SimpleNamespace(find_requests=entries), node=MagicMock())
     after, pages, found = b"", 0, []
     while pages == 0 or after:
         read.clear()

@@ -143,7 +143,7 @@ def test_a_sign_in_counts_no_more_once_the_issuers_keys_are_replaced() -> None:
 
 
 def test_a_department_without_a_portal_gets_nothing() -> None:
-    with pytest.raises(SignInRefused, match="for a portal of tax-office"):
+    with pytest.raises(SignInRefused, match="for the portal of tax-office"):
         taken(id_tokens.token(ADA), portal="tax-office")
 
 

@@ -26,7 +26,7 @@ def test_a_store_beside_another_genesis_does_not_cost_the_key(tmp_path: Path) ->
         nonces = NonceFilter(store, size_bytes=1024)
         Chain(Consortium().genesis_file, buffer, nonces=nonces, dirty_pages_max=8)
         other = Consortium(voter_count=3).genesis_file
-        with pytest.raises(StoreCorrupt, match="another ledger") as refused:
+        with pytest.raises(StoreCorrupt, match="different ledger") as refused:
             Chain(other, buffer, nonces=nonces, dirty_pages_max=8)
     assert "right genesis file" in refused.value.remedy and "enrol" not in refused.value.remedy
 

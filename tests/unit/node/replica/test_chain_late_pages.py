@@ -59,7 +59,7 @@ def test_a_store_that_lacks_what_a_block_changed_is_not_opened(tmp_path: Path) -
     recorder = grown(tmp_path / "data", late_max=1_000, rounds=2)
     newest = store_keys.changed_key(Height(recorder.replica.chain.tip.height))
     damaged(recorder, {}, (newest,))
-    with pytest.raises(StoreCorrupt, match="another root"):
+    with pytest.raises(StoreCorrupt, match="root of the state tree"):
         recorder.reopen()
     recorder.close()
 
@@ -75,7 +75,7 @@ def test_a_store_that_another_version_wrote_is_not_opened(tmp_path: Path) -> Non
         recorder.reopen()
     assert "Reinstall that version" in later.value.remedy
     damaged(recorder, {store_keys.FORMAT_MARK: b"?"}, ())
-    with pytest.raises(StoreCorrupt, match="does not say"):
+    with pytest.raises(StoreCorrupt, match="does not record"):
         recorder.reopen()
     recorder.close()
 

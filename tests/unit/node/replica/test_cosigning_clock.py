@@ -17,8 +17,8 @@ BLOCK = Checkpoint(bytes(32), 1, 2, bytes(32))
 def cosigning_over(buffer: Any) -> Cosigner:
     chain: Any = SimpleNamespace(
         byzantine_voters=0,
-        begins=0,
-        unchanged_above=0,
+        snapshot_height=0,
+        voter_change_height=0,
         tip=SimpleNamespace(height=0),
         checkpoint_at=lambda height: None,
         changes_voters=lambda height: False,
@@ -58,8 +58,8 @@ def test_a_clock_that_stands_still_does_not_make_two_days_one(still_s: int) -> N
 def test_a_continued_ledger_keeps_its_last_certificate() -> None:
     """It may be the only one of a change of voters, which the new ledger does not know."""
     deleted: list[bytes] = []
-    kept = {"get": lambda key: None, "put_later": lambda key, value: None}
-    cosigning = cosigning_over(SimpleNamespace(**kept, delete_later=deleted.append))
+    kept = {"get": lambda key: None, "put_lazily": lambda key, value: None}
+    cosigning = cosigning_over(SimpleNamespace(**kept, delete_lazily=deleted.append))
     signers = [Cosignature(VOTERS[0], 5, bytes(64))]
     for ledger_id, height, count in ((bytes([1]) * 32, 1, 0), (bytes(32), 2, 0), (bytes(32), 3, 1)):
         cosigning._store_certificate(

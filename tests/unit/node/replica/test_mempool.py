@@ -30,7 +30,7 @@ class Desk:
     def __init__(self, *, records_max: int) -> None:
         self._out = EffectQueue(DurableProgress(0, 0, None))
         self.sent: list[tuple[NodeId, Any]] = []
-        chain: Any = SimpleNamespace(find=lambda _: None, repeats_expired=lambda _: False)
+        chain: Any = SimpleNamespace(find=lambda _: None, reuses_expired_nonce=lambda _: False)
         raft: Any = SimpleNamespace(role=Role.LEADER, leader=LEADER)
         limits = QueueLimits(records_max=records_max, bytes_max=10**6, resend_ticks=3)
         self.intake = Mempool(

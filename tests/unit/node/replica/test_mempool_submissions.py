@@ -187,4 +187,4 @@ def test_a_buffer_reads_its_own_writes_through_both_layers() -> None:
     buffer.on_persisted(8)
     assert not buffer.in_flight
     with pytest.raises(AssertionError):
-        buffer.written(8)
+        buffer.on_persisted(8)

@@ -40,7 +40,7 @@ def test_a_certificate_and_another_ones_key_are_refused(tmp_path: Path) -> None:
     _, key = own_certificate(bytes([1]) * 32)
     with pytest.raises(ConfigInvalid, match="cannot be used") as refused:
         event_loop.run(serve(with_tls(tmp_path, certificate, key)))
-    assert "must be set together" in refused.value.remedy
+    assert "belong together" in refused.value.remedy
 
 
 def test_an_encrypted_key_is_refused_and_no_password_asked_for(tmp_path: Path) -> None:

@@ -50,7 +50,7 @@ def csv_source(folder: Path, content: str | bytes, **options: Any) -> FileSource
 @pytest.mark.parametrize(
     ("content", "hint"),
     [
-        ({"wher": {}}, "unknown part"),
+        ({"wher": {}}, "unknown key"),
         ({"where": {"agee": 1}}, "did you mean age"),
         ({"where": {"name' OR 1=1 --": "x"}}, "unknown field"),
         ({"where": {"age": {"LIKE": 1}}}, "unknown operator"),

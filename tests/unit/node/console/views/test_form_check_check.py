@@ -18,4 +18,4 @@ from node.console.views.form_check import FormField, tokenize
 )
 def test_a_field_is_held_if_a_dataset_has_all_of_its_words(wanted: str, is_held: bool) -> None:
     meaning = "the date of birth (出生日期)"
-    assert FormField(wanted, []).fits(tokenize(f"born_on {meaning}"), meaning) is is_held
+    assert FormField(wanted, []).is_match(tokenize(f"born_on {meaning}"), meaning) is is_held

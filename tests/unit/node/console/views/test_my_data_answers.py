@@ -16,7 +16,7 @@ def test_an_office_is_asked_for_answers_whether_or_not_it_used_the_persons_data(
     """Else each that is asked would learn that one of its rows without a name is hers."""
     monkeypatch.setattr(my_data, "open_snapshot", lambda _: nullcontext())
     questions: Any = SimpleNamespace(
-        offices=lambda _, portal: {"desk": ["health", "housing"]}[portal]
+        recipients=lambda _, portal: {"desk": ["health", "housing"]}[portal]
     )
     heard: list[str] = []
 
@@ -26,11 +26,11 @@ def test_an_office_is_asked_for_answers_whether_or_not_it_used_the_persons_data(
         return [f"from {office}"]
 
     service: Any = SimpleNamespace(
-        signer=SimpleNamespace(department="desk"), inquiries=SimpleNamespace(answers=answers)
+        signer=SimpleNamespace(department="desk"), inquiries=SimpleNamespace(fetch_replies=answers)
     )
     held = my_data.SubjectSession("Ada", "https://id.example", "her token", "ada", 0)
     asyncio.run(
         my_data._fetch_replies(service, held, my_data._inquiry_recipients(service, questions))
     )
     assert heard == ["health", "housing"]
-    assert held.questions == {"health": ["from health"], "housing": ["from housing"]}
+    assert held.inquiries == {"health": ["from health"], "housing": ["from housing"]}

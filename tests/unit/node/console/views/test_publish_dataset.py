@@ -67,7 +67,7 @@ def send(version: int, *, first_try: object = None) -> None:
     author = SimpleNamespace(department="taxes", first_try=lambda *_: first_try)
     department = SimpleNamespace(node=SimpleNamespace(view=lambda: None), signer=author)
     visit: Any = SimpleNamespace(
-        typed=FormData(form), service=department, token=SimpleNamespace(name="ann"), _=str
+        form=FormData(form), department=department, token=SimpleNamespace(name="ann"), _=str
     )
     asyncio.run(publishing._submit_dataset(visit, "spans"))
 
@@ -137,7 +137,7 @@ def test_a_form_keeps_what_was_typed_and_who_decides(
             assert "title: Old bridges</textarea>" in page.text
             assert 'value="housing" checked' in page.text
             retired = SimpleNamespace(status="retired")
-            monkeypatch.setattr(publishing, "department_state", lambda *_: retired)
+            monkeypatch.setattr(publishing, "get_member", lambda *_: retired)
             assert 'value="housing"' not in (await visit("/console/publish/spans")).text
 
     event_loop.run(scene())
